@@ -1,6 +1,6 @@
 //! Deferred recalls: a recall waits for a lease's first use, for its time slice and for its pins.
 
-use super::pin::{PIN_EXTENSION, PIN_WAIT};
+use super::pin::PIN_WAIT;
 use super::time_slice::{self, TimeSlice};
 use super::{HeldLease, Kind, Leases};
 use dfs_proto::{InodeNo, v1};
@@ -74,10 +74,6 @@ impl Leases {
         let _in_time = tokio::time::timeout(limits.length, slice).await;
 
         self.defer_while(ino, PIN_WAIT, |held| held.pins > 0).await;
-
-        // A downgrade keeps the term, which is all that a pin protects.
-        let is_extended = |held: &HeldLease| held.extended_pins > 0 && held.deferred_recall == Some(None);
-        self.defer_while(ino, PIN_EXTENSION, is_extended).await;
 
         let mut shard = self.shard(ino);
         let held = shard.peek_mut(&ino)?;

@@ -113,8 +113,6 @@ struct HeldLease {
     reserved: bool,
     /// How many [`LeasePin`]s defer a recall in the same way.
     pins: u16,
-    /// How many of them are extended.
-    extended_pins: u16,
     deferred_recall: Option<Option<Kind>>,
     /// Set for a lease that a caller waited for. It defers a recall as `reserved` does.
     slice: Option<TimeSlice>,
@@ -143,7 +141,6 @@ impl HeldLease {
             version: 0,
             reserved: false,
             pins: 0,
-            extended_pins: 0,
             deferred_recall: None,
             slice: None,
             resized: 0,

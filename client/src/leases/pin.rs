@@ -7,31 +7,13 @@ use std::time::Duration;
 
 /// The longest that a recall waits for pins.
 pub(super) const PIN_WAIT: Duration = Duration::from_millis(500);
-/// How much longer it waits for extended pins.
-pub(super) const PIN_EXTENSION: Duration = Duration::from_millis(2500);
 
-/// Defers the recall of a lease until it is dropped, for at most half a second unless it is extended. The
-/// lease can still expire.
+/// Defers the recall of a lease until it is dropped, for at most half a second. The lease can still expire.
 #[must_use]
 pub struct LeasePin {
     leases: Arc<Leases>,
     ino: InodeNo,
     term: LeaseTerm,
-    is_extended: bool,
-}
-
-impl LeasePin {
-    /// Raises the limit to three seconds. Try without it first: if the caller's step waits for the client
-    /// that wants the lease, both stall for that long.
-    pub fn extend(&mut self) {
-        let mut shard = self.leases.shard(self.ino);
-        let held = shard.peek_mut(&self.ino).filter(|held| held.term == self.term);
-        if let Some(held) = held.filter(|_| !self.is_extended) {
-            // It cannot overflow: `pins` counts this pin too.
-            held.extended_pins += 1;
-            self.is_extended = true;
-        }
-    }
 }
 
 impl Drop for LeasePin {
@@ -39,7 +21,6 @@ impl Drop for LeasePin {
         let mut shard = self.leases.shard(self.ino);
         if let Some(held) = shard.peek_mut(&self.ino).filter(|held| held.term == self.term) {
             held.pins = held.pins.saturating_sub(1);
-            held.extended_pins = held.extended_pins.saturating_sub(self.is_extended.into());
             self.leases.used.notify_waiters();
         }
     }
@@ -51,6 +32,6 @@ impl Leases {
         let mut shard = self.shard(ino);
         let held = shard.peek_mut(&ino).filter(|held| held.returning_to != Some(None))?;
         held.pins = held.pins.checked_add(1)?;
-        Some(LeasePin { leases: Arc::clone(self), ino, term: held.term, is_extended: false })
+        Some(LeasePin { leases: Arc::clone(self), ino, term: held.term })
     }
 }

@@ -200,31 +200,6 @@ async fn a_recall_waits_for_the_last_pin_but_not_forever() {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn an_extended_pin_defers_a_recall_for_up_to_three_seconds() {
-    let second = Duration::from_secs(1);
-    let cases =
-        [(None, second, second), (None, 9 * second, 3 * second), (Some(Kind::Read), second, second / 2)];
-    for (keep, held_for, deferred_for) in cases {
-        let (leases, _) = leases();
-        leases.granted(INO, Kind::Write, 1, SEEN);
-        let _other = leases.pin(INO);
-        let mut pin = leases.pin(INO).unwrap();
-        pin.extend();
-        pin.extend();
-        assert_eq!(leases.recalled(INO, 1, keep), Ok(Kind::Write));
-
-        let began = tokio::time::Instant::now();
-        tokio::spawn(async move {
-            tokio::time::sleep(held_for).await;
-            drop(pin);
-        });
-
-        assert_eq!(leases.depart(INO).await, Some(Kind::Write));
-        assert_eq!(began.elapsed(), deferred_for);
-    }
-}
-
 #[test]
 fn only_a_file_with_delegated_locks_keeps_its_slice_after_one_write() {
     for delegates_locks in [false, true] {

@@ -8,8 +8,9 @@ use fuser::{FileAttr, FileType, LockOwner, TimeOrNow};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
-/// What stat(2) calls the preferred size of I/O, in bytes. Programs take it as the size of their buffers.
-const BLOCK_SIZE: u32 = 4096;
+/// What stat(2) calls the preferred size of I/O, in bytes. Programs take it as the size of their buffers,
+/// and each of their reads and writes is a request.
+const BLOCK_SIZE: u32 = 64 * 1024;
 /// `__FMODE_EXEC` of linux/fs.h: the open is for execve(2).
 const FMODE_EXEC: i32 = 0x20;
 /// The last byte of a lock to the end of the file, as the kernel says it (OFFSET_MAX).

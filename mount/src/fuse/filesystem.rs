@@ -6,8 +6,8 @@ use super::convert::{file_lock, flock, kind_of_mode, name, time_change};
 use super::interrupt::InterruptPolicy;
 use super::metrics::{Measured, measure};
 use super::ops::dirs::Dir;
-use super::ops::files::WriteTo;
 use super::ops::files::direct_io::arrival::Arrival;
+use super::ops::files::{ReadKind, WriteTo};
 use super::ops::locks::LockKind;
 use super::state::{Dfs, negotiate};
 use crate::kernel_cache::dir_cache::DirCacheMode;
@@ -124,7 +124,6 @@ impl Filesystem for Dfs {
         let caller = Caller::of(request);
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             let ino = fs.inodes.inode(node);
-            let _truncation = size.and_then(|size| fs.begin_truncation(ino, caller.thread, size));
             let fence = match &file {
                 Some(file) => file.open.fence().clone(),
                 None => fs.fence_for(caller, ino),
@@ -352,22 +351,14 @@ impl Filesystem for Dfs {
         let has_o_direct = flags.0 & libc::O_DIRECT != 0;
         // The kernel caches mapped pages whatever the open flags are. Its reads into the page cache have no
         // lock owner.
-        let direct = owner.is_some() && (file.is_direct() || has_o_direct);
-        if !direct {
-            self.0.inodes.reads_pages(file.open.ino);
-            self.0.size_recipients.saw_request(request.pid());
-            self.0.truncations.saw_read(request.pid());
-        }
-
-        let id = request.request_id().0;
-        let policy = if direct { InterruptPolicy::ProcessEnds } else { InterruptPolicy::KilledInBackground };
-        self.0.serve(request, reply, policy, move |fs, answer| async move {
-            if direct {
-                fs.read_directly(&file, offset, size, has_o_direct, answer).await;
-            } else {
-                fs.read(id, &file, offset, size, answer).await;
-            }
-        });
+        let kind = if owner.is_none() {
+            ReadKind::Fill
+        } else if has_o_direct && self.0.has_async_dio() {
+            ReadKind::Asynchronous
+        } else {
+            ReadKind::Direct
+        };
+        self.0.serve_read(request, file, offset..offset.saturating_add(size.into()), kind, reply);
     }
 
     fn write(
@@ -383,8 +374,7 @@ impl Filesystem for Dfs {
         reply: ReplyWrite,
     ) {
         let _measured = measure("write");
-        self.0.size_recipients.saw_request(request.pid());
-        self.0.inodes.record_write(self.inode(node), offset.saturating_add(data.len() as u64));
+        self.0.inodes.record_write(self.inode(node), request.pid(), offset.saturating_add(data.len() as u64));
         let to = WriteTo { ino: self.inode(node), handle, offset, write_flags, open_flags: flags.0 };
         let _call = self.0.begin_write(request, to);
 

@@ -10,7 +10,7 @@ mod convert;
 mod crash;
 pub mod errno;
 mod fencing;
-mod file_growth;
+mod file_cache;
 mod filesystem;
 mod handles;
 pub mod interrupt;
@@ -25,6 +25,6 @@ mod xattr_cache;
 
 pub use atime::AtimePolicy;
 pub use cache_mode::CacheMode;
-pub use invalidation::relocation::PathResolver;
+pub use file_cache::helper::PathResolver;
 pub use ops::ioctl::SERVER_PID;
 pub use state::{Dfs, MountState};

@@ -110,7 +110,8 @@ impl Responder<ReplyEmpty> {
         };
         // Once it is answered it may be gone.
         let implicit_close = procfs::implicit_close(self.thread).is_some();
-        let refuse = |reply: ReplyEmpty, errno| fs.discard_unstored(ino, errno, move || reply.error(errno));
+        let refuse =
+            |reply: ReplyEmpty, errno| fs.cache.discard_unstored(ino, errno, move || reply.error(errno));
         (self.send_error(&error, refuse) || self.slot.timed_out()) && !implicit_close
     }
 }
@@ -159,7 +160,6 @@ impl Responder<ReplyEntry> {
                 fs.inodes.looked_up(ino, attr.kind() == Kind::Dir, self.thread);
                 let ttl = name.map_or(Duration::ZERO, |name| fs.name_ttl(&delivery, name, &attr));
                 let attr_ttl = attr_ttl(&attr);
-                let _pin = fs.pin_for_recipient(self.thread, &attr);
                 fs.record_entry_reply(self.thread, &attr, ttl, attr_ttl);
                 let generation = Generation(fs.inodes.ids.generation(&attr));
                 if !self.send(|reply| reply.entry_with_ttls(&attr_ttl, &ttl, &shown, generation)) {
@@ -208,7 +208,6 @@ impl<R: AttrReply> Responder<R> {
     fn attr_for(&self, fs: &Arc<MountState>, attr: &Attr, ttl: Duration) {
         match fs.kernel_attr(attr) {
             Ok(shown) => {
-                let _pin = fs.pin_for_recipient(self.thread, attr);
                 fs.record_attr_reply(self.thread, attr, ttl);
                 self.send(|reply| reply.send_attr(ttl, attr, shown));
             }
@@ -235,6 +234,19 @@ impl MountState {
         let work = Call::carry(work);
         // A reply that is dropped is EIO.
         dfs_env::begin(&self.runtime, work, || self.registry.add(unique, thread, policy, interrupt));
+    }
+
+    /// Records that a thread is about to receive a name and attributes, which the kernel may cache for these
+    /// times.
+    pub fn record_entry_reply(&self, thread: u32, attr: &Attr, name_ttl: Duration, attr_ttl: Duration) {
+        self.cache.record_reply(thread, attr, attr_ttl);
+        self.inodes.record_entry(attr, name_ttl, attr_ttl);
+    }
+
+    /// Records that a thread is about to receive attributes, which the kernel may cache for `ttl`.
+    pub fn record_attr_reply(&self, thread: u32, attr: &Attr, ttl: Duration) {
+        self.cache.record_reply(thread, attr, ttl);
+        self.inodes.record_attr(attr, ttl);
     }
 
     /// How long the kernel may cache attributes: for as long as the client's cached copy remains valid.

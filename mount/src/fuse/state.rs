@@ -1,39 +1,36 @@
 //! Mount state: what all request handlers share, and the helpers that they have in common.
 
 use super::atime::AtimePolicy;
+use super::cache_mode::CacheMode;
 use super::caller::Caller;
 use super::crash::CrashTracker;
-use super::file_growth::SizeRecipients;
+use super::file_cache::FileCache;
+use super::file_cache::helper::Helpers;
 use super::handles::Handles;
 use super::interrupt::{InterruptPolicy, PendingRequests};
 use super::invalidation::Invalidator;
 use super::invalidation::relocation::Relocations;
 use super::invalidation::shared_dirs::SharedDirs;
-use super::invalidation::size::truncations::Truncations;
 use super::ops::dirs::Dir;
 use super::ops::files::File;
 use super::ops::files::direct_io::arrival::Arrivals;
-use super::ops::files::direct_io::table::DirectFiles;
 use super::ops::sync_fs::FUSE_HAS_SYNCFS;
 use super::takeover::lock_waits::LockWaits;
 use super::takeover::reader_gate::ReaderGate;
 use super::xattr_cache::XattrCache;
-use crate::id_map::IdMap;
 use crate::kernel_cache::dir_cache::DirCache;
-use crate::kernel_cache::inflight_io::InflightIo;
 use crate::kernel_cache::inodes::InodeTable;
 use crate::kernel_cache::notify::KernelNotifier;
 use crate::kernel_cache::walks::Walks;
 use crate::procfs;
 use dfs_client::Client;
-use dfs_client::leases::Term;
 use dfs_client::vfs::removals::RemovalTracker;
 use dfs_proto::takeover::Connection;
 use dfs_proto::{FsResult, InodeNo};
 use fuser::{InitFlags, KernelConfig, ReplyEmpty, Request};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::runtime::Handle;
 use tokio::sync::SetOnce;
@@ -101,7 +98,7 @@ pub struct MountState {
     /// All file system logic, and the leases under which the kernel may cache.
     pub client: Client,
     /// The inodes and names that the kernel knows.
-    pub inodes: InodeTable,
+    pub inodes: Arc<InodeTable>,
     /// Open files, by the kernel's handle.
     pub files: Handles<File>,
     /// Open directories, by the kernel's handle.
@@ -116,19 +113,11 @@ pub struct MountState {
     pub runtime: Handle,
     /// Whether this kernel keeps SELinux labels.
     pub has_selinux: bool,
-    /// Reads and writes in flight, for which the kernel may keep pages locked.
-    pub requests: InflightIo,
+    /// The kernel's pages and sizes of files.
+    pub cache: Arc<FileCache>,
+    pub helpers: Arc<Helpers>,
     /// The requests that the reader threads have begun.
     pub arrivals: Arrivals,
-    /// The files with asynchronous direct I/O.
-    pub direct_files: DirectFiles,
-    /// Threads that may still zero the end of a file's last page.
-    pub size_recipients: SizeRecipients,
-    /// How many helper processes are lowering a size.
-    pub size_helpers: AtomicUsize,
-    pub truncations: Truncations,
-    /// The files whose last pages are about to be dropped, with the lease under which they were read.
-    pub expiring_pages: Mutex<IdMap<InodeNo, Option<Term>>>,
     /// The recent lookups of each thread, to detect rename races.
     pub walks: Walks,
     /// Which unlinks belong together, for the trash.
@@ -144,13 +133,15 @@ pub struct MountState {
     /// Whether `/proc` shows where in the kernel each caller waits.
     pub sees_callers: AtomicBool,
     /// The kernel's mounts of this file system, with their flags.
-    pub mounts: procfs::MountTable,
+    pub mounts: Arc<procfs::MountTable>,
     /// What `mounts` does not show about access times.
     pub atime: AtimePolicy,
     /// The `idmap` option.
     pub idmap: bool,
     /// The `sync_dio` option.
     pub sync_dio: bool,
+    /// The `cache` option.
+    wanted_cache_mode: Option<CacheMode>,
     /// Parks the reader threads for a takeover.
     pub readers: ReaderGate,
     /// Blocked lock requests, which a takeover passes on.
@@ -164,7 +155,7 @@ pub struct MountState {
     /// Set by FUSE_INIT.
     pub connection: OnceLock<Connection>,
     /// Set once the mount is there.
-    pub kernel: OnceLock<KernelNotifier>,
+    pub kernel: Arc<OnceLock<KernelNotifier>>,
 }
 
 /// The file system as the FUSE library sees it.
@@ -181,10 +172,25 @@ impl Dfs {
         atime: AtimePolicy,
         idmap: bool,
         sync_dio: bool,
+        wanted_cache_mode: Option<CacheMode>,
     ) -> Self {
+        let inodes = Arc::new(InodeTable::new(root));
+        let kernel = Arc::new(OnceLock::new());
+        let mounts = Arc::new(procfs::MountTable::default());
+        let helpers = Arc::new(Helpers::new(Arc::clone(&mounts)));
+        let cache = FileCache::new(
+            client.clone(),
+            Arc::clone(&inodes),
+            Arc::clone(&kernel),
+            runtime.clone(),
+            Arc::clone(&helpers),
+        );
+
         Self(Arc::new(MountState {
             client,
-            inodes: InodeTable::new(root),
+            inodes,
+            cache: Arc::new(cache),
+            helpers,
             files: Handles::default(),
             dirs: Handles::default(),
             listings: DirCache::default(),
@@ -192,13 +198,7 @@ impl Dfs {
             registry,
             runtime,
             has_selinux: procfs::has_selinux(),
-            requests: InflightIo::default(),
             arrivals: Arrivals::default(),
-            direct_files: DirectFiles::default(),
-            size_recipients: SizeRecipients::default(),
-            size_helpers: AtomicUsize::new(0),
-            truncations: Truncations::default(),
-            expiring_pages: Mutex::default(),
             walks: Walks::default(),
             removals: RemovalTracker::default(),
             relocations: Relocations::default(),
@@ -206,17 +206,18 @@ impl Dfs {
             barrier: Mutex::default(),
             has_expire_only: AtomicBool::new(false),
             sees_callers: AtomicBool::new(procfs::shows_stacks()),
-            mounts: procfs::MountTable::default(),
+            mounts,
             atime,
             idmap,
             sync_dio,
+            wanted_cache_mode,
             readers: ReaderGate::default(),
             lock_waits: LockWaits::default(),
             crash: CrashTracker::default(),
             options: SetOnce::new(),
             outlasts_process: AtomicBool::new(false),
             connection: OnceLock::new(),
-            kernel: OnceLock::new(),
+            kernel,
         }))
     }
 
@@ -255,6 +256,11 @@ impl MountState {
             .is_some_and(|connection| InitFlags::from_bits_retain(connection.enabled).contains(flags))
     }
 
+    pub fn cache_mode(&self) -> CacheMode {
+        let maps_direct = self.has_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP);
+        self.wanted_cache_mode.unwrap_or(if maps_direct { CacheMode::Exact } else { CacheMode::Kernel })
+    }
+
     pub fn has_async_dio(&self) -> bool {
         self.has_capabilities(InitFlags::FUSE_ASYNC_DIO)
     }
@@ -265,6 +271,7 @@ impl MountState {
         let _ = self.kernel.set(kernel);
         self.client.set_root(self.inodes.root());
         self.client.serve_kernel(Arc::new(Invalidator(Arc::downgrade(self))));
+        self.cache.adopt_open_files();
     }
 }
 

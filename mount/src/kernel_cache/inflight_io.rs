@@ -2,7 +2,7 @@
 //! meanwhile.
 //!
 //! The kernel copies a program's data into its pages before it sends the write, and fills the pages of a read
-//! when the reply arrives. Page invalidation and size updates must therefore consult this table.
+//! when the reply arrives. Page invalidation must therefore consult this table.
 
 use crate::id_map::IdMap;
 use dfs_proto::InodeNo;
@@ -88,13 +88,8 @@ impl InflightRequest {
 #[derive(Default)]
 pub struct InflightIo {
     table: Mutex<InflightTable>,
-    /// Files that a local program is extending, until their old last page is invalidated. Never locked
-    /// together with `table`.
-    growing: Mutex<Vec<InodeNo>>,
     /// One has begun.
     begun: Notify,
-    /// One has ended.
-    ended: Notify,
 }
 
 #[derive(Default)]
@@ -207,7 +202,6 @@ impl InflightIo {
     /// A request is about to be answered, or will never be.
     pub fn end(&self, ino: InodeNo, id: u64) {
         self.lock().end(ino, id);
-        self.ended.notify_waiters();
     }
 
     /// Returns when the next one has begun.
@@ -215,51 +209,16 @@ impl InflightIo {
         self.begun.notified()
     }
 
-    /// Returns when the next one has ended.
-    pub fn next_end(&self) -> Notified<'_> {
-        self.ended.notified()
+    /// Whether the kernel may keep pages of a file locked.
+    pub fn has_any(&self, ino: InodeNo) -> bool {
+        self.lock().waiting.contains_key(&ino)
     }
 
-    /// Whether this size must not be reported yet. Either the kernel's old last page is about to be
-    /// invalidated, or the kernel is reading the page with the new end. It would then zero the rest of that
-    /// page, including data appended meanwhile (`truncate_pagecache`).
-    pub fn must_delay_size(&self, ino: InodeNo, end: u64) -> bool {
-        let mut table = self.lock();
-        let page = end..end + 1;
-        let reads =
-            |request: &mut InflightRequest| !request.is_write() && share_a_page(&request.range, &page);
-        let is_being_read = !end.is_multiple_of(page_size()) && table.of(ino).any(reads);
-        drop(table);
-        is_being_read || self.is_growing(ino)
-    }
-
-    /// See [`InflightIo::begin_growth`].
-    pub fn is_growing(&self, ino: InodeNo) -> bool {
-        self.growing().contains(&ino)
-    }
-
-    /// Whether a read of a file is in flight.
-    pub fn has_reads(&self, ino: InodeNo) -> bool {
-        self.lock().of(ino).any(|request| !request.is_write())
-    }
-
-    fn growing(&self) -> MutexGuard<'_, Vec<InodeNo>> {
-        self.growing.lock()
-    }
-
-    /// Marks a file as being extended, until [`InflightIo::end_growth`].
-    pub fn begin_growth(&self, ino: InodeNo) {
-        self.growing().push(ino);
-    }
-
-    /// The old last page of a file is gone.
-    pub fn end_growth(&self, ino: InodeNo) {
-        let mut growing = self.growing();
-        if let Some(at) = growing.iter().position(|other| *other == ino) {
-            growing.swap_remove(at);
+    /// A read is about to fetch its data, so earlier invalidations do not concern it.
+    pub fn restart_read(&self, ino: InodeNo, id: u64) {
+        if let Some(read) = self.lock().of(ino).find(|other| other.id == id) {
+            read.left_out = Some(false);
         }
-        drop(growing);
-        self.ended.notify_waiters();
     }
 
     /// A read has its data. True: the data is `is_valid` and the reply follows, so page invalidation now
@@ -271,8 +230,6 @@ impl InflightIo {
             return false;
         }
         table.end(ino, id);
-        drop(table);
-        self.ended.notify_waiters();
         true
     }
 
@@ -400,30 +357,6 @@ mod tests {
             requests.end(ino, id);
         }
         assert!(requests.lock().waiting.is_empty());
-    }
-
-    #[test]
-    fn no_size_is_reported_in_a_page_that_is_being_read_or_dropped() {
-        let requests = InflightIo::default();
-        let ino = InodeNo(3);
-        requests.begin_read(ino, 1, page_size()..2 * page_size());
-
-        let has_none = |end| requests.must_delay_size(ino, end);
-        assert_eq!(
-            [page_size() - 1, page_size(), page_size() + 1, 2 * page_size()].map(has_none),
-            [false, false, true, false]
-        );
-
-        requests.end(ino, 1);
-        requests.begin_write(ino, 2, page_size()..page_size() + 1);
-        assert!(!has_none(page_size() + 1));
-        requests.begin_growth(ino);
-        requests.begin_growth(ino);
-        requests.end_growth(ino);
-        assert!(has_none(page_size() + 1), "another one is not done");
-
-        requests.end_growth(ino);
-        assert!(!has_none(page_size() + 1));
     }
 
     #[test]

@@ -48,9 +48,9 @@ struct InodeEntry {
     gives_rights: bool,
     /// What it granted whenever the kernel saw it so. None: that has varied, or is unknown after a takeover.
     sole_rights: Option<Box<GrantedRights>>,
-    /// It was opened here: pages of it may be in the kernel.
+    /// It has had a fill or a cached descriptor: pages of it may be in the kernel.
     has_pages: bool,
-    /// It has read some since this was last asked.
+    /// It has had a fill.
     reads_pages: bool,
     /// In which lease they were read, all of them; none: some were read without.
     pages: Option<Term>,
@@ -245,6 +245,7 @@ impl InodeTable {
         let now = self.began.elapsed();
         if let Some(known) = self.shard(ino).get_mut(&ino) {
             known.add_recipient(thread, now);
+            known.kernel_size.saw_request(thread);
         }
     }
 
@@ -297,12 +298,6 @@ impl InodeTable {
             known.attr = seconds(passed + attr);
             known.size = reported.size;
         }
-    }
-
-    /// The size of an inode as last reported to the kernel.
-    #[must_use]
-    pub fn reported_size(&self, ino: InodeNo) -> Option<u64> {
-        self.shard(ino).get(&ino).map(|known| known.size)
     }
 
     /// Reads or updates the bounds on the kernel's size. An unknown inode gives the default result.
@@ -382,10 +377,11 @@ impl InodeTable {
     }
 
     /// A write invalidates the kernel's attributes, and may raise its size to `end`.
-    pub fn record_write(&self, ino: InodeNo, end: u64) {
+    pub fn record_write(&self, ino: InodeNo, thread: u32, end: u64) {
         if let Some(known) = self.shard(ino).get_mut(&ino) {
             known.attr = 0;
-            known.kernel_size.include(end);
+            known.kernel_size.saw_request(thread);
+            known.kernel_size.may_rise_to(end);
         }
     }
 
@@ -423,11 +419,11 @@ impl InodeTable {
     }
 
     /// A file is opened under this lease. Answers whether the kernel may keep the pages that it has.
-    pub fn opened(&self, ino: InodeNo, term: Option<Term>) -> bool {
+    pub fn opened(&self, ino: InodeNo, term: Option<Term>, is_cached: bool) -> bool {
         let mut shard = self.shard(ino);
         let known = shard.entry(ino).or_default();
         let keep = known.has_pages && term.is_some() && known.pages == term;
-        known.has_pages = true;
+        known.has_pages |= is_cached;
         known.pages = term;
         keep
     }
@@ -435,19 +431,15 @@ impl InodeTable {
     /// The kernel reads pages of a file, to keep them.
     pub fn reads_pages(&self, ino: InodeNo) {
         if let Some(known) = self.shard(ino).get_mut(&ino) {
+            known.has_pages = true;
             known.reads_pages = true;
         }
     }
 
-    /// As [`InodeTable::take_has_read_pages`], but leaves the flag set.
+    /// Whether the kernel has read pages of a file.
     #[must_use]
     pub fn is_read(&self, ino: InodeNo) -> bool {
         self.shard(ino).get(&ino).is_some_and(|known| known.reads_pages)
-    }
-
-    /// Whether the kernel has begun to read pages of a file since this was last asked.
-    pub fn take_has_read_pages(&self, ino: InodeNo) -> bool {
-        self.shard(ino).get_mut(&ino).is_some_and(|known| std::mem::take(&mut known.reads_pages))
     }
 
     /// The kernel is about to drop all pages of a file.
@@ -675,12 +667,12 @@ mod tests {
     fn pages_are_kept_over_an_open_only_under_the_lease_that_they_were_read_under() {
         let inodes = InodeTable::new(InodeNo::ROOT);
         let [one, two] = [Term::new(1), Term::new(2)].map(Some);
-        assert!(!inodes.opened(INO, one), "there are none");
-        assert!(inodes.opened(INO, one));
-        assert!(!inodes.opened(INO, two) && inodes.opened(INO, two));
-        assert!(!inodes.opened(INO, None) && !inodes.opened(INO, None));
-        assert!(!inodes.opened(INO, one), "what was read without a lease may be old");
+        assert!(!inodes.opened(INO, one, true), "there are none");
+        assert!(inodes.opened(INO, one, true));
+        assert!(!inodes.opened(INO, two, true) && inodes.opened(INO, two, true));
+        assert!(!inodes.opened(INO, None, true) && !inodes.opened(INO, None, true));
+        assert!(!inodes.opened(INO, one, true), "what was read without a lease may be old");
         inodes.pages_dropped(INO);
-        assert!(!inodes.opened(INO, one) && inodes.opened(INO, one));
+        assert!(!inodes.opened(INO, one, true) && inodes.opened(INO, one, true));
     }
 }

@@ -140,6 +140,11 @@ impl KernelNotifier {
     }
 }
 
+/// The outcome of a notification. It fails if the mount is gone, and its caches with it.
+pub fn log_failure<T>(outcome: io::Result<T>) -> Option<T> {
+    outcome.inspect_err(|error| tracing::debug!(%error, "a notification to the kernel failed")).ok()
+}
+
 fn message(code: i32, payload: &[u8]) -> Vec<u8> {
     let length = u32::try_from(HEADER + payload.len()).expect("a few bytes");
     [&length.to_ne_bytes()[..], &code.to_ne_bytes(), &0_u64.to_ne_bytes(), payload].concat()

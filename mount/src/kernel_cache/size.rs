@@ -1,18 +1,7 @@
-//! What the mount knows of a file's size in the kernel, which does not say whether it has stored a reply.
+//! What the mount knows of a file's size, mode and owner in the kernel, which does not say whether it has
+//! stored a reply.
 
 use dfs_proto::v1::Attr;
-
-/// The helper process that lowers a file's size.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Helper {
-    #[default]
-    None,
-    Starting,
-    /// This thread has received the size.
-    Answered(u32),
-    /// It has stored the size, and has yet to zero or drop the pages after it.
-    Truncating,
-}
 
 /// Whether the kernel has the mode, owner and group that were reported last.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -25,17 +14,44 @@ pub enum RightsState {
     New,
 }
 
-/// Bounds on the kernel's size. Only another client's change can make that size wrong.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct KernelSize {
-    /// The kernel's size is at most this.
+/// A truncation on this mount. Its thread overwrites the kernel's size whenever it next runs.
+#[derive(Clone, Copy, Debug)]
+struct Truncation {
+    thread: u32,
+    /// The size in its reply.
+    size: u64,
+    /// The kernel's size is at most this from then on.
     largest: u64,
+}
+
+/// Bounds on the kernel's size.
+#[derive(Clone, Copy, Debug)]
+pub struct KernelSize {
+    smallest: u64,
+    largest: u64,
+    /// Another client may have extended the file.
     may_be_smaller: bool,
+    /// Another client may have truncated it.
     may_be_larger: bool,
+    truncation: Option<Truncation>,
     /// The mode, owner and group that were reported last.
     rights: Option<[u32; 3]>,
     pub rights_state: RightsState,
-    pub helper: Helper,
+}
+
+impl Default for KernelSize {
+    /// The first reply sets both bounds.
+    fn default() -> Self {
+        Self {
+            smallest: u64::MAX,
+            largest: 0,
+            may_be_smaller: false,
+            may_be_larger: false,
+            truncation: None,
+            rights: None,
+            rights_state: RightsState::Stored,
+        }
+    }
 }
 
 fn rights_of(attr: &Attr) -> [u32; 3] {
@@ -47,6 +63,7 @@ impl KernelSize {
     #[must_use]
     pub fn inherited(largest: u64) -> Self {
         Self {
+            smallest: 0,
             largest,
             may_be_smaller: true,
             may_be_larger: true,
@@ -55,9 +72,17 @@ impl KernelSize {
         }
     }
 
-    /// The kernel may take this size, from a reply or from a write.
-    pub fn include(&mut self, size: u64) {
+    /// The kernel may raise its size to this, as after a write.
+    pub fn may_rise_to(&mut self, size: u64) {
         self.largest = self.largest.max(size);
+        if let Some(truncation) = &mut self.truncation {
+            truncation.largest = truncation.largest.max(size);
+        }
+    }
+
+    /// The kernel may lower its size to this, as after a short read.
+    pub fn may_fall_to(&mut self, size: u64) {
+        self.smallest = self.smallest.min(size);
     }
 
     /// The kernel is about to receive these attributes.
@@ -67,21 +92,9 @@ impl KernelSize {
         if differ && self.may_be_smaller {
             self.rights_state = RightsState::New;
         }
-        self.include(attr.size);
-    }
 
-    /// A thread requests the attributes. If it is the helper, it is done with its last reply.
-    pub fn asked_by(&mut self, thread: u32) {
-        if self.helper == Helper::Answered(thread) {
-            self.helper = Helper::Starting;
-        }
-    }
-
-    /// A helper has run since these attributes were read.
-    pub fn stored_rights(&mut self, attr: &Attr) {
-        if self.rights == Some(rights_of(attr)) {
-            self.rights_state = RightsState::Stored;
-        }
+        self.may_rise_to(attr.size);
+        self.may_fall_to(attr.size);
     }
 
     /// The kernel stores the reply to a SETATTR unconditionally.
@@ -101,26 +114,61 @@ impl KernelSize {
         self.may_be_larger = true;
     }
 
-    /// A truncation on this mount sets the size unconditionally.
-    pub fn truncated(&mut self, size: u64) {
-        self.largest = size;
+    /// A thread begins to truncate the file.
+    pub fn begin_truncation(&mut self, thread: u32, size: u64) {
+        self.may_fall_to(size);
+        self.may_rise_to(size);
+        self.truncation = Some(Truncation { thread, size, largest: size });
     }
 
-    /// The kernel's size is at least the file's.
-    pub fn raised(&mut self) {
-        self.may_be_smaller = false;
+    /// The reply to the truncation has another size than the request.
+    pub fn truncated_to(&mut self, size: u64) {
+        if let Some(truncation) = self.truncation {
+            self.begin_truncation(truncation.thread, size);
+        }
     }
 
-    /// The kernel's size is at most the file's, which is `size`.
-    pub fn lowered(&mut self, size: u64) {
-        if std::mem::take(&mut self.may_be_larger) {
-            self.largest = size;
+    /// The kernel keeps its size.
+    pub fn truncation_failed(&mut self) {
+        self.truncation = None;
+        self.mark_stale();
+    }
+
+    /// A new request from a thread proves that it has completed its truncation.
+    pub fn saw_request(&mut self, thread: u32) {
+        if let Some(truncation) = self.truncation.take_if(|truncation| truncation.thread == thread) {
+            self.largest = truncation.largest;
+        }
+    }
+
+    /// A notification has raised the size. `is_leased`: the file still has it.
+    pub fn raised(&mut self, size: u64, is_leased: bool) {
+        if self.truncation.is_none() {
+            self.smallest = self.smallest.max(size);
+        }
+
+        let may_be_undone = self.truncation.is_some_and(|truncation| truncation.size < size);
+        if is_leased && !may_be_undone {
+            self.may_be_smaller = false;
+        }
+    }
+
+    /// A helper has made the kernel store these attributes. `is_leased`: the file still has that size.
+    pub fn stored(&mut self, attr: &Attr, is_leased: bool) {
+        if self.rights == Some(rights_of(attr)) {
+            self.rights_state = RightsState::Stored;
+        }
+        if is_leased {
+            self.may_be_larger = false;
+            self.largest = attr.size;
         }
     }
 
     /// The helper has failed, and is not started again under this lease.
-    pub fn not_lowered(&mut self) {
+    pub fn not_stored(&mut self) {
         self.may_be_larger = false;
+        self.truncation = None;
+        self.rights_state = RightsState::Stored;
     }
 
     /// Whether the kernel may have missed any change by another client.
@@ -129,14 +177,26 @@ impl KernelSize {
         self.may_be_smaller || self.may_be_larger || self.rights_state != RightsState::Stored
     }
 
+    /// Whether the kernel may have missed another client's append.
     #[must_use]
     pub fn may_be_smaller(&self) -> bool {
         self.may_be_smaller
     }
 
+    /// Whether the kernel may have missed another client's truncation.
+    #[must_use]
+    pub fn may_be_larger(&self) -> bool {
+        self.may_be_larger
+    }
+
+    #[must_use]
+    pub fn may_be_below(&self, size: u64) -> bool {
+        self.smallest < size
+    }
+
     #[must_use]
     pub fn may_exceed(&self, size: u64) -> bool {
-        self.may_be_larger && size < self.largest
+        (self.may_be_larger || self.truncation.is_some()) && size < self.largest
     }
 }
 
@@ -144,18 +204,22 @@ impl KernelSize {
 mod tests {
     use super::*;
 
+    fn sized(size: u64) -> Attr {
+        Attr { size, ..Attr::default() }
+    }
+
     #[test]
     fn the_size_is_in_doubt_from_the_end_of_a_lease_until_it_is_corrected() {
         let mut size = KernelSize::default();
-        size.include(100);
-        assert!(!size.may_be_smaller() && !size.may_exceed(10));
+        size.report(&sized(100));
+        assert!(!size.may_be_smaller() && !size.may_be_below(100) && !size.may_exceed(10));
 
         size.mark_stale();
-        size.include(10);
+        size.report(&sized(10));
         assert!(size.may_be_smaller() && size.may_exceed(10) && !size.may_exceed(100));
 
-        size.raised();
-        size.lowered(10);
+        size.raised(10, true);
+        size.stored(&sized(10), true);
         assert!(!size.may_be_smaller() && !size.may_exceed(5));
 
         size.mark_stale();
@@ -163,31 +227,47 @@ mod tests {
     }
 
     #[test]
-    fn a_local_truncation_needs_no_correction() {
+    fn only_a_notification_is_known_to_raise_the_size() {
+        let mut size = KernelSize::default();
+        size.report(&sized(10));
+        size.report(&sized(100));
+        assert!(size.may_be_below(100));
+
+        size.raised(100, false);
+        assert!(!size.may_be_below(100));
+    }
+
+    #[test]
+    fn a_correction_without_a_lease_leaves_the_doubt() {
         let mut size = KernelSize::inherited(100);
-        size.truncated(0);
-        size.include(20);
+        size.raised(10, false);
+        size.stored(&sized(10), false);
+        assert!(size.may_be_smaller() && size.may_exceed(10));
+    }
+
+    #[test]
+    fn a_truncation_is_complete_when_its_thread_returns() {
+        let mut size = KernelSize::default();
+        size.report(&sized(100));
+        size.begin_truncation(7, 0);
+        size.may_rise_to(20);
+        size.raised(20, true);
+        size.saw_request(8);
+        assert!(size.may_exceed(20) && size.may_be_below(20));
+
+        size.saw_request(7);
         assert!(!size.may_exceed(20));
+        assert_eq!(size.largest(), 20);
     }
 
     #[test]
     fn a_failed_helper_runs_again_under_the_next_lease() {
         let mut size = KernelSize::inherited(100);
-        size.not_lowered();
+        size.not_stored();
         assert!(!size.may_exceed(10));
 
         size.mark_stale();
         assert!(size.may_exceed(10));
-    }
-
-    #[test]
-    fn a_helper_that_asks_again_has_no_reply_to_store() {
-        let mut size = KernelSize { helper: Helper::Answered(7), ..KernelSize::default() };
-        size.asked_by(8);
-        assert_eq!(size.helper, Helper::Answered(7));
-
-        size.asked_by(7);
-        assert_eq!(size.helper, Helper::Starting);
     }
 
     #[test]
@@ -204,7 +284,7 @@ mod tests {
         size.report(&with_mode(0o600));
         assert_eq!(size.rights_state, RightsState::New);
 
-        size.stored_rights(&with_mode(0o644));
+        size.stored(&with_mode(0o644), true);
         assert_eq!(size.rights_state, RightsState::New, "that helper ran for an earlier mode");
 
         size.set_locally(&with_mode(0o400));
@@ -217,11 +297,10 @@ mod tests {
         let attr = Attr::default();
         let mut size = KernelSize::inherited(0);
         size.report(&attr);
-        size.raised();
-        size.lowered(0);
+        size.raised(0, true);
         assert!(size.may_be_stale());
 
-        size.stored_rights(&attr);
+        size.stored(&attr, true);
         assert!(!size.may_be_stale());
     }
 }

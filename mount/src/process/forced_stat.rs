@@ -8,6 +8,7 @@ use std::io;
 use std::mem::MaybeUninit;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 /// `struct file_handle`, as `fuse_encode_fh` in fs/fuse/inode.c fills it. NFS clients store handles, so the
 /// format is stable.
@@ -19,7 +20,8 @@ struct FileHandle {
 }
 
 const FILEID_INO64_GEN: i32 = 0x81;
-const ATTEMPTS: usize = 200;
+const ATTEMPTS: usize = 1000;
+const PAUSE: Duration = Duration::from_millis(1);
 
 /// The argument for [`by_handle`]: `MOUNTPOINT/NODE.GENERATION`.
 pub fn handle_path(place: &Path, handle: InodeHandle) -> PathBuf {
@@ -56,7 +58,7 @@ pub fn by_path(path: &Path) -> io::Result<()> {
     store(libc::AT_FDCWD, path)
 }
 
-/// Repeats the request until the kernel has stored a reply. A write or a recall makes it discard one.
+/// Repeats the request until the kernel has stored a reply. A recall or a truncation makes it discard one.
 fn store(start: RawFd, path: &Path) -> io::Result<()> {
     let essentials = |attr: libc::statx| (attr.stx_size, attr.stx_mode, attr.stx_uid, attr.stx_gid);
     for _ in 0..ATTEMPTS {
@@ -65,6 +67,7 @@ fn store(start: RawFd, path: &Path) -> io::Result<()> {
         if essentials(stored) == essentials(reported) {
             return Ok(());
         }
+        std::thread::sleep(PAUSE);
     }
     Err(Errno::ETIMEDOUT.into())
 }

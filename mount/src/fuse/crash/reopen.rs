@@ -113,7 +113,7 @@ impl MountState {
         let open = self.client.open(&self.opener(saved), InodeNo(saved.ino), flags).await?;
         open.errors().restore([None, self.loss_of(saved)]);
 
-        let file = File::new(open, saved.flags, saved.is_direct, saved.thread);
+        let file = self.new_file(open, saved.flags, saved.is_direct, saved.thread);
         if file.writes_directly {
             file.refusal.assume_crashed();
         }
@@ -127,11 +127,7 @@ impl MountState {
         let invalidation =
             self.runtime.spawn(futures::stream::iter(inodes).for_each_concurrent(AT_ONCE, move |ino| {
                 let fs = Arc::clone(&fs);
-                async move {
-                    if let Ok(node) = fs.inodes.node(ino) {
-                        fs.invalidate_pages(ino, node).await;
-                    }
-                }
+                async move { fs.cache.invalidate_pages(ino).await }
             }));
 
         // A page can be locked for a request that has not been read yet.

@@ -30,7 +30,7 @@ impl MountState {
         // An invalidation also discards the replies in flight, and their threads would check the previous
         // mode.
         if self.inodes.set_has_attr(dir, false) {
-            self.invalidate_attr(dir);
+            self.cache.invalidate_attr(dir);
         }
     }
 

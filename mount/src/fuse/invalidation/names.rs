@@ -103,7 +103,7 @@ impl MountState {
 
     /// Whether stale names are left, whose leases may have been returned, or a stale size.
     pub fn is_invalidating(&self) -> bool {
-        self.has_size_helpers() || self.inodes.names.any_stale()
+        self.helpers.are_storing() || self.inodes.names.any_stale()
     }
 
     fn can_expire(&self) -> bool {

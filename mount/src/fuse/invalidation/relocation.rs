@@ -13,34 +13,17 @@
 //! has no effect while a program has a file open there.
 
 use crate::fuse::state::MountState;
-use crate::kernel_cache::node_ids::InodeHandle;
+use crate::kernel_cache::notify::log_failure;
 use crate::kernel_cache::walks::{Lookup, WATCH};
 use dfs_proto::InodeNo;
 use dfs_proto::v1::{Attr, Kind};
-use futures::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
 use std::io;
-use std::path::Path;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How long a call waits for the helper, and then for the invalidation. It may hold a lock that they need.
 const TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Resolves paths of this mount in another process.
-pub trait PathResolver: Send + Sync {
-    /// Resolves a path that is relative to the mount point.
-    fn resolve<'a>(&'a self, path: &'a Path, timeout: Duration) -> BoxFuture<'a, io::Result<()>>;
-    /// Makes the kernel request an inode's attributes. A process that may not open handles uses the path.
-    fn stat<'a>(
-        &'a self,
-        handle: InodeHandle,
-        path: Option<&'a Path>,
-        timeout: Duration,
-    ) -> BoxFuture<'a, io::Result<()>>;
-    /// Whether a thread belongs to such a process.
-    fn owns(&self, thread: u32) -> bool;
-}
 
 /// A reply that gave a thread a directory under a new parent. The kernel may have failed to move the entry.
 #[derive(Clone, Copy)]
@@ -55,14 +38,9 @@ pub struct Relocation {
 #[derive(Default)]
 pub struct Relocations {
     pending: Mutex<Vec<Relocation>>,
-    pub resolver: OnceLock<Box<dyn PathResolver>>,
 }
 
 impl Relocations {
-    pub fn is_helper(&self, thread: u32) -> bool {
-        self.resolver.get().is_some_and(|resolver| resolver.owns(thread))
-    }
-
     fn pending(&self) -> MutexGuard<'_, Vec<Relocation>> {
         // Every change is a single step.
         let mut pending = self.pending.lock();
@@ -81,7 +59,7 @@ impl MountState {
     /// Call before a lookup's reply. Arranges to see the caller's retry, if it may need one.
     pub fn prepare_relocation(&self, lookup: &Lookup, found: &Attr) {
         let Lookup { thread, dir: parent, .. } = *lookup;
-        if !self.has_changed_parent(lookup, found) || self.relocations.is_helper(thread) {
+        if !self.has_changed_parent(lookup, found) || self.helpers.owns(thread) {
             return;
         }
 
@@ -103,7 +81,7 @@ impl MountState {
     /// Moves or removes the kernel's entry of a directory.
     pub async fn relocate(self: &Arc<Self>, Relocation { ino, parent, .. }: Relocation) {
         let path = self.inodes.aliases.path(self.inodes.root(), ino);
-        let resolved = match self.relocations.resolver.get().zip(path) {
+        let resolved = match self.helpers.resolver.get().zip(path) {
             Some((resolver, path)) => resolver.resolve(&path, TIMEOUT).await,
             None => Err(io::ErrorKind::NotFound.into()),
         };
@@ -115,7 +93,7 @@ impl MountState {
             let invalidation = tokio::task::spawn_blocking(move || {
                 for alias in former {
                     if let (Some(kernel), Ok(dir)) = (fs.kernel.get(), fs.inodes.node(alias.dir)) {
-                        fs.log_failure(kernel.invalidate_name(dir, &alias.name, false));
+                        log_failure(kernel.invalidate_name(dir, &alias.name, false));
                     }
                 }
             });

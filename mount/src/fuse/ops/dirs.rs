@@ -10,6 +10,7 @@
 //! again after a lookup of a name that another client has added, and gets one [bare entry](bare_attr).
 
 use crate::fuse::convert::{file_attr, file_type};
+use crate::fuse::file_cache::attrs::Use;
 use crate::fuse::interrupt::ErrorReply;
 use crate::fuse::invalidation::{LISTING, LeasedName};
 use crate::fuse::reply::Responder;
@@ -20,7 +21,6 @@ use dfs_client::{Edition, HandleErrors};
 use dfs_proto::v1::{Attr, Cred, DirEntry, ErrorCode, Kind};
 use dfs_proto::{FsError, FsResult, InodeNo, limits};
 use fuser::{Errno, FileAttr, FileType, Generation, ReplyDirectory, ReplyDirectoryPlus};
-use futures::future::join_all;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
@@ -183,11 +183,6 @@ impl MountState {
 
         // A page without attributes is for plain READDIR. But an empty reply would end the listing.
         let rest = if L::PLUS && !page.plus && !dots.is_empty() { &[] } else { &page.entries[page.next..] };
-        let looked_at = if L::PLUS && page.plus { rest } else { &[] };
-        let inos = looked_at.iter().take(REPLY_MAX).map(|entry| InodeNo(entry.ino));
-        let open: Vec<InodeNo> = inos.filter(|ino| self.client.is_open(*ino)).collect();
-        // Each may wait for what another mount has to store first.
-        let _settled = join_all(open.into_iter().map(|ino| self.settle_size(ino))).await;
         let mut count = 0;
 
         // Called before the reply is built, and again when it is in flight.
@@ -230,7 +225,7 @@ impl MountState {
         let fs = Arc::clone(self);
         self.runtime.spawn(async move {
             tokio::time::sleep(LISTING).await;
-            fs.drop_pages(node, 0, 0).await;
+            fs.cache.drop_pages(node, 0, 0).await;
         });
     }
 
@@ -436,7 +431,18 @@ impl MountState {
     fn entry_attr(&self, dir: &Dir, entry: &DirEntry, delivery: &NameReply) -> (Attr, Duration) {
         let Some(listed) = entry.attr else { return (bare_attr(entry), Duration::ZERO) };
         let thread = delivery.thread();
-        match self.client.cached_lookup(dir.ino, &entry.name) {
+        let cached = self.client.cached_lookup(dir.ino, &entry.name);
+
+        // The size of an open file must be current and settled. A lookup sees to that.
+        let is_settled = |(attr, _): &(Attr, Duration)| {
+            attr.ino == entry.ino && !self.cache.is_unsettled(thread, attr, Use::Attributes)
+        };
+        let is_open = self.cache.open.get(InodeNo(entry.ino)).is_some();
+        if is_open && !matches!(&cached, Some(Ok(found)) if is_settled(found)) {
+            return (bare_attr(entry), Duration::ZERO);
+        }
+
+        match cached {
             Some(Ok((attr, left))) if attr.ino == entry.ino => {
                 let left = if self.is_cacheable(&attr) { left } else { Duration::ZERO };
                 let left =
@@ -447,7 +453,8 @@ impl MountState {
             _ => {
                 let attr = self.client.listed(listed);
                 self.name_ttl(delivery, LeasedName::uncached(dir.ino, &entry.name), &attr);
-                self.record_uncached_attr_reply(thread, &attr);
+                self.cache.record_reply(thread, &attr, Duration::ZERO);
+                self.inodes.attr_shown(&attr);
                 (attr, Duration::ZERO)
             }
         }

@@ -1,10 +1,11 @@
 //! GETATTR and STATX. The kernel caches both replies in the same way, so they share one handler.
 
 use crate::fuse::caller::Caller;
+use crate::fuse::file_cache::attrs::Use;
 use crate::fuse::interrupt::InterruptPolicy;
 use crate::fuse::metrics::METADATA_CACHE;
 use crate::fuse::reply::AttrReply;
-use crate::fuse::state::{Dfs, MountState};
+use crate::fuse::state::Dfs;
 use crate::kernel_cache::walks::ANONYMOUS_DELAY;
 use fuser::{FileHandle, Request};
 use std::time::Duration;
@@ -21,25 +22,19 @@ impl Dfs {
         let ino = self.inode(node);
         let fs = &self.0;
         fs.inodes.attr_asked(ino, request.pid());
-        fs.size_recipients.saw_request(request.pid());
-        fs.record_helper_request(ino, request.pid());
         let refused_at = fs.walks.begin_getattr(request.pid(), ino);
         let relocation = fs.reach(request.pid(), ino);
         let is_retry = refused_at.is_some() || relocation.is_some();
-        let needs_size = move |fs: &MountState| handle.is_some() && fs.is_size_stale(ino);
+        let purpose = if handle.is_some() { Use::StoredSize } else { Use::Attributes };
 
         // The kernel asks for the directory's before almost every change in it.
         if !is_retry
             && !fs.has_barrier(ino)
-            && !fs.needs_refresh(ino)
-            && !needs_size(fs)
-            && let Some((attr, left)) =
-                fs.client.attr_at_once(ino).filter(|(attr, _)| !fs.is_size_unsettled(attr))
-            && !fs.writes_may_hide_rights(request.pid(), &attr)
+            && let Some((attr, left)) = fs.client.attr_at_once(ino)
+            && !fs.cache.is_unsettled(request.pid(), &attr, purpose)
             && let Ok(shown) = fs.kernel_attr(&attr)
         {
             let ttl = if fs.is_cacheable(&attr) { left } else { Duration::ZERO };
-            let _pin = fs.pin_for_recipient(request.pid(), &attr);
             fs.record_attr_reply(request.pid(), &attr, ttl);
             METADATA_CACHE.count(true);
             return reply.send_attr(ttl, &attr, shown);
@@ -68,28 +63,10 @@ impl Dfs {
             }
             fs.forget_shared(ino);
 
-            let (attr, _settled) = match fs.settle_size(ino).await {
+            let (attr, _settled) = match fs.cache.settle(caller.thread, ino, purpose).await {
                 Some((attr, settled)) => (attr, Some(settled)),
                 None => (fs.client.getattr(ino).await, None),
             };
-
-            if let Ok(attr) = &attr
-                && fs.needs_refresh(ino)
-            {
-                Box::pin(fs.refresh_before_reply(caller.thread, attr)).await;
-            }
-
-            if let Ok(attr) = &attr
-                && needs_size(&fs)
-            {
-                Box::pin(fs.correct_size(attr)).await;
-            }
-
-            if let Ok(attr) = &attr
-                && fs.writes_may_hide_rights(caller.thread, attr)
-            {
-                Box::pin(fs.store_rights(attr)).await;
-            }
 
             match attr.inspect(|attr| fs.record_if_shared(attr)) {
                 Ok(attr) => answer.attr(&fs, &attr),

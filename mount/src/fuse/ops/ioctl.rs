@@ -1,8 +1,8 @@
 //! Ioctls: the inode flags of chattr(1), an inode's identity, the serving process, and the disk cache.
 
-use super::files::direct_io::queue::EarlierWrites;
 use super::sync_fs::FUSE_HAS_SYNCFS;
 use crate::fuse::caller::Caller;
+use crate::fuse::file_cache::write_queue::EarlierWrites;
 use crate::fuse::reply::Responder;
 use crate::fuse::state::MountState;
 use crate::procfs;
@@ -165,7 +165,7 @@ impl MountState {
                 let change = v1::SetAttr { ino: ino.get(), flags: Some(flags), ..v1::SetAttr::default() };
                 self.setattr(caller, change, None, EarlierWrites::default()).await?;
                 // The kernel does not know that this changes ctime.
-                self.invalidate_attr(ino);
+                self.cache.invalidate_attr(ino);
                 Ok(Vec::new())
             }
         }

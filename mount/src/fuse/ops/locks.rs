@@ -3,8 +3,8 @@
 //! Both kinds are byte-range locks at the master, on ranges that never overlap (`convert.rs`). Here they
 //! differ only in how a blocking request converts an existing lock.
 
-use super::files::direct_io::queue::EarlierWrites;
 use crate::fuse::convert::{kernel_lock_end, lock_number};
+use crate::fuse::file_cache::write_queue::EarlierWrites;
 use crate::fuse::interrupt::InterruptPolicy;
 use crate::fuse::reply::Responder;
 use crate::fuse::state::{Dfs, MountState};
@@ -72,6 +72,14 @@ impl Dfs {
                 Some(wait) => fs.lock_waits.run(wait, acquire).await,
                 None => acquire.await,
             };
+
+            // The lock's last holder may have extended the file, and a mapping would not ask.
+            if acquires
+                && taken.is_ok()
+                && let Some(open) = fs.cache.open.get(ino)
+            {
+                fs.cache.catch_up(&open).await;
+            }
             fs.reply_to_setlk(ino, lock, taken, &answer).await;
         });
     }

@@ -1,6 +1,7 @@
 //! LOOKUP: resolves a name, from the client's cache if possible.
 
 use crate::fuse::caller::Caller;
+use crate::fuse::file_cache::attrs::Use;
 use crate::fuse::interrupt::InterruptPolicy;
 use crate::fuse::invalidation::LeasedName;
 use crate::fuse::metrics::METADATA_CACHE;
@@ -26,9 +27,7 @@ impl Dfs {
         let known = || {
             let (found, left) = if is_stored_name { fs.client.looked_up(parent, child) } else { None }?;
             let waits = found.is_some_and(|attr| {
-                fs.is_moved(&lookup, &attr)
-                    || fs.is_size_unsettled(&attr)
-                    || fs.lookup_needs_refresh(lookup.thread, &attr)
+                fs.is_moved(&lookup, &attr) || fs.cache.is_unsettled(lookup.thread, &attr, Use::Attributes)
             });
             (!waits).then_some((found, left))
         };
@@ -73,7 +72,7 @@ impl Dfs {
             let _locked = fs.inodes.names.request_in(parent);
             let mut found = client.lookup(&caller.reader(&fs), parent, &child).await;
             let settled = match &found {
-                Ok(attr) => fs.settle_size(InodeNo(attr.ino)).await,
+                Ok(attr) => fs.cache.settle(caller.thread, InodeNo(attr.ino), Use::Attributes).await,
                 Err(_) => None,
             };
             if let Some((attr, _)) = &settled {
@@ -87,14 +86,12 @@ impl Dfs {
                     return answer.refuse(errno);
                 }
                 fs.prepare_relocation(&lookup, attr);
-                if fs.lookup_needs_refresh(lookup.thread, attr) {
-                    Box::pin(fs.refresh_before_reply(caller.thread, attr)).await;
-                }
             }
 
             let is_checked = |attr: &Attr| found.as_ref().is_ok_and(|found| found.ino == attr.ino);
             let may_be_reported = |attr: &Attr| {
-                !fs.is_size_unsettled(attr) && (is_checked(attr) || !fs.is_moved(&lookup, attr))
+                !fs.cache.is_unsettled(caller.thread, attr, Use::Attributes)
+                    && (is_checked(attr) || !fs.is_moved(&lookup, attr))
             };
             match client
                 .looked_up(parent, &child)

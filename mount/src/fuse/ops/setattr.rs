@@ -2,9 +2,9 @@
 //! `/proc` to distinguish them.
 
 use super::files::File;
-use super::files::direct_io::queue::EarlierWrites;
 use super::locks::in_call;
 use crate::fuse::caller::Caller;
+use crate::fuse::file_cache::write_queue::EarlierWrites;
 use crate::fuse::state::MountState;
 use crate::procfs;
 use dfs_client::OpenFlags;
@@ -82,30 +82,32 @@ impl MountState {
         if change.size.is_none() && must_follow_writes {
             // Else the kernel could bring them later: the file would have the time of that, or be immutable
             // by then.
-            self.write_back_mapped_pages(InodeNo(change.ino)).await;
-        }
-
-        if change.size.is_some() {
-            self.wait_for_size_helper(InodeNo(change.ino)).await;
+            self.cache.write_back_mapped_pages(InodeNo(change.ino)).await;
         }
 
         if let Some(privileged) = self.detect_copy_up(caller, &cred, &change).await {
             return self.chown_copied_up(&cred, change, &privileged).await;
         }
 
+        if let Some(size) = change.size {
+            let resize = self.resize(&cred, change);
+            let attr = self.cache.truncate(InodeNo(change.ino), caller.thread, size, resize).await?;
+            return Ok(self.cache.truncation_reply(attr).await);
+        }
+
         match self.client.setattr(&cred, change).await {
-            Err(error)
-                if error.code == ErrorCode::ErrorAccess && change.size.is_some() && !change.by_handle =>
-            {
-                self.resize_opened(&cred, change).await
-            }
             Ok(attr) if change.uid.is_some() => {
                 self.inodes.chowned(&attr);
                 Ok(attr)
             }
-            Ok(attr) if change.size.is_some() => {
-                self.inodes.kernel_size(InodeNo(attr.ino), |size| size.truncated(attr.size));
-                Ok(attr)
+            done => done,
+        }
+    }
+
+    async fn resize(&self, cred: &Cred, change: v1::SetAttr) -> FsResult<Attr> {
+        match self.client.setattr(cred, change).await {
+            Err(error) if error.code == ErrorCode::ErrorAccess && !change.by_handle => {
+                self.resize_opened(cred, change).await
             }
             done => done,
         }

@@ -10,7 +10,7 @@ use crate::kernel_cache::dir_cache::DirReader;
 use crate::kernel_cache::inodes::{SavedInode, SavedName};
 use dfs_proto::InodeNo;
 use dfs_proto::takeover::{self, ClientSnapshot, LockWait, MountSnapshot};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The references to the state of an idle mount: the FUSE session's and the process's.
@@ -48,7 +48,8 @@ impl MountState {
             Err("names are being invalidated")
         } else if self.files.any(|file| file.open.fence().is_raised()) {
             Err("a program has not closed a file whose lock was lost")
-        } else if Arc::strong_count(self) > IDLE_REFERENCES + lock_waits {
+        } else if Arc::strong_count(self) > IDLE_REFERENCES + lock_waits || Arc::strong_count(&self.cache) > 1
+        {
             Err("requests are in progress")
         } else {
             Ok(())
@@ -78,7 +79,7 @@ impl MountState {
         takeover::FileHandle {
             handle,
             open: Some(self.client.save_open(&file.open)),
-            append: file.append,
+            append: file.is_direct,
             writes_directly: file.writes_directly,
             lock_owners: file.lockers.save(),
             close_error,
@@ -114,14 +115,14 @@ impl MountState {
         let open = self.client.restore_open(&saved.open.unwrap_or_default());
         open.errors().restore([saved.close_error, saved.fsync_error]);
 
+        // The flags of open(2) are not saved. What the client has of them suffices, but for O_DIRECT.
+        let may_have_o_direct = saved.writes_directly && !open.flags.append;
+        let flags = if may_have_o_direct { libc::O_DIRECT } else { 0 };
         File {
-            open,
-            opener: 0,
-            append: saved.append,
             writes_directly: saved.writes_directly,
             lockers: LockOwners::restore(saved.lock_owners),
             refusal: FailedDirectWrite::restore(saved.failed_write),
-            direct: OnceLock::new(),
+            ..self.new_file(open, flags, saved.append, 0)
         }
     }
 

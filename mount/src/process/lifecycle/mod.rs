@@ -26,7 +26,7 @@ use super::takeover::predecessor::Predecessor;
 use super::watchdog::Watchdog;
 use crate::fuse::interrupt::PendingRequests;
 use crate::fuse::metrics::Metrics;
-use crate::fuse::{AtimePolicy, CacheMode, Dfs, MountState};
+use crate::fuse::{AtimePolicy, Dfs, MountState};
 use crate::kernel_cache::notify::{CacheOptions, KernelNotifier};
 use config::{kernel_config, source};
 use dfs_client::{Client, ClientConfig, DiskCacheConfig};
@@ -34,7 +34,7 @@ use dfs_env::Env;
 use dfs_proto::v1::{ErrorCode, Kind};
 use dfs_proto::{FsError, FsResult, InodeNo, limits};
 use dfs_telemetry::{Program, Settings as Telemetry};
-use fuser::{Config, InitFlags, MountOption, Session};
+use fuser::{Config, MountOption, Session};
 use futures::FutureExt;
 use std::fs::File;
 use std::io;
@@ -292,10 +292,11 @@ impl MountProcess {
             atime,
             options.idmap,
             options.sync_dio,
+            options.cache,
         );
 
         let resolver = Resolver { namespace: Arc::clone(&self.namespace), place: self.place.clone() };
-        fs.0.relocations.resolver.get_or_init(|| Box::new(resolver));
+        fs.0.helpers.resolver.get_or_init(|| Box::new(resolver));
         fs
     }
 
@@ -426,9 +427,7 @@ impl MountProcess {
 
     /// Lets a remount and `dfs doctor` ask for them.
     fn publish_options(&self, running: &ActiveMount, options: &Options) {
-        let maps_direct = running.state.has_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP);
-        let cache = options.cache.unwrap_or(if maps_direct { CacheMode::Exact } else { CacheMode::Kernel });
-
+        let cache = running.state.cache_mode();
         let values = fixed_options::in_effect(options, &self.config, cache, running.held.is_some());
         // A process serves one mount, once.
         let _first = running.state.options.set(values);

@@ -1,8 +1,8 @@
 //! Flush, fsync and release, which report deferred errors.
 
 use super::File;
-use super::direct_io::queue::EarlierWrites;
 use crate::fuse::caller::Caller;
+use crate::fuse::file_cache::write_queue::EarlierWrites;
 use crate::fuse::reply::{Responder, bad_handle};
 use crate::fuse::state::MountState;
 use dfs_client::{Closing, DataError, DataResult};
@@ -21,6 +21,7 @@ impl MountState {
         earlier: EarlierWrites,
         answer: Responder<ReplyEmpty>,
     ) {
+        self.inodes.kernel_size(ino, |size| size.saw_request(thread));
         let is_writable = || self.files.get(handle).is_some_and(|file| file.open.flags.write);
         if !earlier.are_done() && (is_writable() || self.client.may_have_locks(ino, owner)) {
             earlier.wait().await;

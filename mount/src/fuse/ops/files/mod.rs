@@ -6,21 +6,22 @@ mod open;
 mod read;
 mod write;
 
+pub use read::ReadKind;
 pub use write::WriteTo;
 
 use super::lock_owners::LockOwners;
 use crate::fuse::caller::Caller;
+use crate::fuse::file_cache::open_inodes::Descriptor;
 use crate::fuse::reply::{Responder, bad_handle};
 use crate::fuse::state::MountState;
 use dfs_client::{OpenFile, SeekKind};
 use dfs_proto::v1::ErrorCode;
-use dfs_proto::{FsError, FsResult, InodeNo};
+use dfs_proto::{FsError, FsResult};
 use direct_io::failure::FailedDirectWrite;
-use direct_io::table::DirectFile;
 use fuser::{FileHandle, ReplyLseek, ReplyWrite};
-use std::ops::Range;
 use std::pin::pin;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// The most one copy_file_range answers for; the kernel takes 32 bits and asks again for the rest.
 const COPY_MAX: u64 = 1 << 31;
@@ -30,73 +31,38 @@ pub struct File {
     pub open: Arc<OpenFile>,
     /// The thread that opened it; 0 if that is unknown.
     pub opener: u32,
-    /// Opened with O_APPEND: what programs write goes to the end of the file as it is then. Also set if it
-    /// bypasses the page cache in the same way: beside a fenced descriptor, or with O_WRONLY and O_DIRECT.
-    pub append: bool,
+    /// Opened with FOPEN_DIRECT_IO: `read` and `write` bypass the kernel's pages.
+    pub is_direct: bool,
     /// Opened with O_APPEND or O_DIRECT.
     pub writes_directly: bool,
     pub lockers: LockOwners,
     /// Of the last direct write through it.
     pub refusal: FailedDirectWrite,
-    /// See [`MountState::direct_file`].
-    pub direct: OnceLock<Arc<DirectFile>>,
+    pub inode: Descriptor,
 }
 
-/// Keeps a request registered as in flight until this is dropped, however the request ends.
-struct InflightGuard {
-    fs: Arc<MountState>,
-    ino: InodeNo,
-    id: u64,
-}
-
-impl Drop for InflightGuard {
-    fn drop(&mut self) {
-        self.fs.requests.end(self.ino, self.id);
-    }
-}
-
-impl File {
+impl MountState {
     /// `flags`: those of open(2).
-    pub fn new(open: Arc<OpenFile>, flags: i32, append: bool, opener: u32) -> Self {
+    pub fn new_file(&self, open: Arc<OpenFile>, flags: i32, is_direct: bool, opener: u32) -> File {
         if flags & libc::O_NOATIME != 0 {
             open.leave_atime();
         }
 
+        let inode = self.cache.open.add(open.ino, open.flags, !is_direct, self.cache.has_pages(open.ino));
+        if flags & libc::O_DIRECT != 0 && self.has_async_dio() {
+            // Now, or a request could overtake the first write.
+            inode.is_asynchronous.store(true, Ordering::SeqCst);
+        }
+
         let lockers = LockOwners::default();
         let refusal = FailedDirectWrite::default();
-        let writes_directly = append || flags & libc::O_DIRECT != 0;
-        Self { open, opener, append, writes_directly, lockers, refusal, direct: OnceLock::new() }
+        let writes_directly = flags & (libc::O_APPEND | libc::O_DIRECT) != 0;
+        File { open, opener, is_direct, writes_directly, lockers, refusal, inode }
     }
 
-    /// Also with O_DIRECT, which fcntl(2) can clear.
-    pub fn may_write_pages(&self) -> bool {
-        self.open.flags.write && !self.is_direct()
-    }
-
-    /// Opened for direct I/O: nothing that is read or written stays in the kernel.
-    pub fn is_direct(&self) -> bool {
-        self.append
-    }
-}
-
-impl MountState {
     /// The open file of a handle.
     pub fn file(&self, handle: FileHandle) -> FsResult<Arc<File>> {
         self.files.get(handle).ok_or_else(bad_handle)
-    }
-
-    /// The state of asynchronous direct I/O, which lasts as long as this descriptor. None without
-    /// FUSE_ASYNC_DIO.
-    pub fn direct_file<'f>(&self, file: &'f File) -> Option<&'f Arc<DirectFile>> {
-        self.has_async_dio()
-            .then(|| file.direct.get_or_init(|| self.direct_files.get_or_insert(file.open.ino)))
-    }
-
-    pub(in crate::fuse) async fn drop_pages_of(self: &Arc<Self>, ino: InodeNo, range: Range<u64>) {
-        if let Ok(node) = self.inodes.node(ino) {
-            self.requests.pages_dropped(ino);
-            self.drop_pages(node, range.start, range.end.saturating_sub(range.start).max(1)).await;
-        }
     }
 
     pub async fn fallocate(
@@ -121,30 +87,20 @@ impl MountState {
         let ends_privileges = self.may_end_privileges(caller, file.open.ino);
         let cred = caller.cred(self);
         if !keep {
-            self.wait_for_size_helper(file.open.ino).await;
-            self.inodes.kernel_size(file.open.ino, |size| size.include(offset.saturating_add(length)));
+            self.cache.wait_for_helper(file.open.ino).await;
+            self.inodes.kernel_size(file.open.ino, |size| size.may_rise_to(offset.saturating_add(length)));
         }
 
         let allocate = pin!(self.client.fallocate(&cred, &file.open, offset, length, keep, punch, zero));
         let done = file.open.fence().guard(allocate).await;
         self.crash.changed(file.open.ino);
+        if done.is_ok() && !keep {
+            self.cache.allocated(file.open.ino, offset.saturating_add(length)).await;
+        }
         if ends_privileges {
             self.invalidate_privileges(file.open.ino);
         }
         done
-    }
-
-    /// Makes the kernel write back the pages that programs have changed through shared mappings.
-    pub(in crate::fuse) async fn write_back_mapped_pages(self: &Arc<Self>, ino: InodeNo) {
-        let may_be_mapped =
-            |file: &File| file.open.ino == ino && file.open.flags.read && file.open.flags.write;
-        if self.client.is_written(ino)
-            && self.files.any(may_be_mapped)
-            && let Ok(node) = self.inodes.node(ino)
-        {
-            self.requests.pages_dropped(ino);
-            self.invalidate_pages(ino, node).await;
-        }
     }
 
     pub async fn lseek(
@@ -173,7 +129,7 @@ impl MountState {
             };
 
             if !is_certain {
-                self.write_back_mapped_pages(ino).await;
+                self.cache.write_back_mapped_pages(ino).await;
                 found = self.client.seek(&file.open, from, kind).await;
             }
 
@@ -195,6 +151,7 @@ impl MountState {
             let source = self.file(from.0)?;
             let target = self.file(to.0)?;
             let length = length.min(COPY_MAX);
+            self.cache.wait_for_helper(target.open.ino).await;
             let ends_privileges = self.may_end_privileges(caller, target.open.ino);
             let cred = caller.cred(self);
             let copy = pin!(self.client.copy_range(&cred, &source.open, from.1, &target.open, to.1, length));
@@ -206,7 +163,7 @@ impl MountState {
             }
 
             let copied = copied?;
-            self.inodes.kernel_size(target.open.ino, |size| size.include(to.1.saturating_add(copied)));
+            self.inodes.kernel_size(target.open.ino, |size| size.may_rise_to(to.1.saturating_add(copied)));
             Ok(u32::try_from(copied).expect("not more than was asked for"))
         };
         answer.send_result(copied.await, ReplyWrite::written);

@@ -1,14 +1,16 @@
 //! Opens and creates files, and chooses how the kernel caches them.
 
-use super::File;
-use super::direct_io::queue::EarlierWrites;
+use crate::fuse::cache_mode::{self, CacheMode};
 use crate::fuse::caller::Caller;
 use crate::fuse::convert::open_flags;
+use crate::fuse::file_cache::write_queue::EarlierWrites;
 use crate::fuse::interrupt::InterruptPolicy;
 use crate::fuse::reply::Responder;
 use crate::fuse::state::{Dfs, MountState};
 use crate::kernel_cache::names::NameReply;
+use crate::kernel_cache::size::KernelSize;
 use dfs_client::OpenFile;
+use dfs_proto::attr::FLAG_IMMUTABLE;
 use dfs_proto::{InodeNo, v1};
 use fuser::{Errno, FileHandle, FopenFlags, Generation, InitFlags, Owner, ReplyCreate, ReplyOpen, Request};
 use std::sync::Arc;
@@ -52,29 +54,31 @@ impl MountState {
         if truncates {
             earlier.wait().await;
             // Else the kernel could bring them back into the emptied file.
-            self.write_back_mapped_pages(ino).await;
+            self.cache.write_back_mapped_pages(ino).await;
         }
 
-        let _truncation = truncates.then(|| self.begin_truncation(ino, caller.thread, 0));
         let ends_privileges = truncates && self.may_end_privileges(caller, ino);
-        match self.open_unless_fenced(caller, &cred, ino, wanted).await {
+        let opening = self.open_unless_fenced(caller, &cred, ino, wanted);
+        let opened =
+            if truncates { self.cache.truncate(ino, caller.thread, 0, opening).await } else { opening.await };
+        match opened {
             Ok(open) => {
-                if truncates {
-                    self.inodes.kernel_size(ino, |size| size.truncated(0));
-                }
                 if ends_privileges {
                     self.invalidate_privileges(ino);
                 }
 
                 // Before it is asked what it wants: with O_NOATIME that is nothing.
-                let (handle, open_mode) = self.opened(Arc::clone(&open), flags, caller);
-                if !truncates && self.client.wants_a_read(&open) && self.may_update_atimes(caller.thread) {
+                let (handle, open_mode) = self.opened(Arc::clone(&open), flags, caller).await;
+                let is_cached = !open_mode.contains(FopenFlags::FOPEN_DIRECT_IO);
+                if is_cached
+                    && !truncates
+                    && self.client.wants_a_read(&open)
+                    && self.may_update_atimes(caller.thread)
+                {
                     // The mount does not see reads from the page cache. Nearly every reader begins with the
                     // first page. After a truncation the kernel drops it, and a read of it waits for this reply.
-                    self.drop_pages_of(ino, 0..1).await;
+                    self.cache.invalidate_page_range(ino, &(0..1)).await;
                 }
-
-                self.wait_for_earlier_helper(handle).await;
 
                 if !answer.send(|reply| reply.opened(handle, open_mode)) {
                     self.close_unused(handle).await;
@@ -96,8 +100,7 @@ impl MountState {
             Ok(entry) => entry,
             Err(error) => return answer.fail(&error),
         };
-        let (handle, open_mode) = self.opened(open, flags, caller);
-        self.wait_for_earlier_helper(handle).await;
+        let (handle, open_mode) = self.opened(open, flags, caller).await;
 
         match self.kernel_attr(&entry.attr) {
             Ok(shown) => {
@@ -129,50 +132,84 @@ impl MountState {
         }
     }
 
-    fn opened(&self, open: Arc<OpenFile>, flags: i32, caller: Caller) -> (FileHandle, FopenFlags) {
-        // FOPEN_DIRECT_IO keeps the parts of a long write(2) sequential, so they need no memory here. Only
-        // kernels with this capability write mapped pages back before such a write.
-        let streams = flags & (libc::O_ACCMODE | libc::O_DIRECT) == libc::O_WRONLY | libc::O_DIRECT
-            && self.has_capabilities(InitFlags::FUSE_ASYNC_DIO | InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP);
-        let append = flags & libc::O_APPEND != 0
-            || streams
-            || open.fence().is_raised()
-            || self.has_fenced_descriptors(open.ino);
-
-        // An append-only open adds no pages to the kernel's cache.
-        let has_pages = !append || open.flags.read;
-        let known = self.inodes.known(open.ino);
-        let had_pages = known.is_some_and(|known| known.has_pages);
-        let keep = has_pages && self.inodes.opened(open.ino, self.client.lease_term(open.ino));
-        if had_pages && !keep {
-            // By itself, when it has the answer.
-            self.requests.pages_dropped(open.ino);
-        }
-
-        let open_mode = match (append, keep) {
-            // The kernel's idea of the end is not asked for: every write comes here, and lands where the end
-            // is.
-            (true, _) => FopenFlags::FOPEN_DIRECT_IO,
-            (false, true) => FopenFlags::FOPEN_KEEP_CACHE,
-            (false, false) => FopenFlags::empty(),
-        };
-
+    async fn opened(&self, open: Arc<OpenFile>, flags: i32, caller: Caller) -> (FileHandle, FopenFlags) {
         let ino = open.ino;
-        let file = File::new(open, flags, append, caller.thread);
-        // A create brings them. An open follows a permission check, but the lease may have ended since.
-        let has_current_attr = || known.is_none() || keep || self.inodes.unexpired(ino).attr;
-        // Now, or a request could overtake the first write.
-        if flags & libc::O_DIRECT != 0
-            && let Some(direct) = self.direct_file(&file)
-            && !self.needs_refresh(ino)
-            && has_current_attr()
-        {
-            direct.stored.lock().term = self.client.lease_term(ino);
+        let is_direct = self.is_opened_directly(&open, flags).await;
+        let file = self.new_file(open, flags, is_direct, caller.thread);
+
+        let term = self.client.lease_term(ino);
+        let had_pages = self.cache.has_pages(ino);
+        // Pages that were filled under a read lease must not be changed through a mapping.
+        let needs_write_lease = file.open.flags.read && file.open.flags.write;
+        let is_current = self.inodes.opened(ino, term, !is_direct);
+        let keeps_pages = is_current && (!needs_write_lease || self.client.has_write_lease(ino));
+        if had_pages && !keeps_pages {
+            // By itself, when it has the answer.
+            self.cache.requests.pages_dropped(ino);
         }
+        if term.is_none() {
+            self.inodes.kernel_size(ino, KernelSize::mark_stale);
+        }
+        if self.cache.is_size_stale(ino) {
+            self.cache.follow(&file.inode);
+        }
+        if !is_direct && file.open.flags.write {
+            // A helper that is running has not seen this writer.
+            self.cache.wait_for_helper(ino).await;
+        }
+
+        let mut open_mode = FopenFlags::empty();
+        open_mode.set(FopenFlags::FOPEN_DIRECT_IO, is_direct);
+        open_mode.set(FopenFlags::FOPEN_KEEP_CACHE, keeps_pages);
 
         let handle = self.files.insert(file);
-        self.crash.file_opened(ino, handle, flags, append, caller);
+        self.crash.file_opened(ino, handle, flags, is_direct, caller);
         (handle, open_mode)
+    }
+
+    /// Whether `read` and `write` through a new descriptor bypass the kernel's pages.
+    async fn is_opened_directly(&self, open: &OpenFile, flags: i32) -> bool {
+        // A fenced descriptor must find nothing in the page cache.
+        if open.fence().is_raised() || self.has_fenced_descriptors(open.ino) {
+            return true;
+        }
+
+        match self.cache_mode() {
+            CacheMode::Exact => !self.is_unchanging(open).await,
+            CacheMode::Kernel => {
+                // FOPEN_DIRECT_IO keeps the parts of a long write(2) sequential, so they need no memory here.
+                let streams = flags & (libc::O_ACCMODE | libc::O_DIRECT) == libc::O_WRONLY | libc::O_DIRECT
+                    && self
+                        .has_capabilities(InitFlags::FUSE_ASYNC_DIO | InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP);
+                // Every append must come here, to land where the file ends.
+                streams || flags & libc::O_APPEND != 0
+            }
+        }
+    }
+
+    /// Whether a descriptor reads a file that does not change: a program, a shared library, an immutable file
+    /// or one in a snapshot.
+    async fn is_unchanging(&self, open: &OpenFile) -> bool {
+        let ino = open.ino;
+        if open.flags.write || open.flags.truncate {
+            return false;
+        }
+        if open.flags.exec || (!ino.is_live() && ino.is_leasable()) {
+            return true;
+        }
+
+        // Without a lease, another client is writing it.
+        let Some((attr, _)) = self.client.cached_attr(ino) else { return false };
+        if attr.flags & FLAG_IMMUTABLE != 0 {
+            return true;
+        }
+
+        let is_named_as_library = self.inodes.aliases.latest(ino, cache_mode::is_library_name).is_some();
+        is_named_as_library
+            && !self.is_open_for_writing(ino)
+            && Box::pin(self.client.peek(open, cache_mode::ELF_MAGIC.len()))
+                .await
+                .is_ok_and(|start| start == cache_mode::ELF_MAGIC)
     }
 
     /// Closes a file whose handle never reached the kernel.

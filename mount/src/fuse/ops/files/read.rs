@@ -1,93 +1,84 @@
-//! Reads that fill the kernel's page cache.
+//! READ: a direct read for a program, or a fill of the kernel's pages.
 
-use super::{File, InflightGuard};
-use crate::fuse::invalidation::size::{ATTEMPTS, Waiter};
+use super::File;
+use crate::fuse::interrupt::InterruptPolicy;
 use crate::fuse::reply::Responder;
 use crate::fuse::state::MountState;
-use fuser::ReplyData;
+use fuser::{ReplyData, Request};
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// Where the data of a READ goes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum ReadKind {
+    /// Into the kernel's pages.
+    Fill,
+    /// Into a program's buffer.
+    Direct,
+    /// The same with O_DIRECT and FUSE_ASYNC_DIO, so that one thread may have many in flight.
+    Asynchronous,
+}
 
 impl MountState {
-    /// Reads. What stays in the kernel was read under a lease that lasts.
-    pub async fn read(
+    pub fn serve_read(
         self: &Arc<Self>,
-        id: u64,
-        file: &File,
-        offset: u64,
-        size: u32,
-        answer: Responder<ReplyData>,
+        request: &Request,
+        file: Arc<File>,
+        range: Range<u64>,
+        kind: ReadKind,
+        reply: ReplyData,
     ) {
-        let ino = file.open.ino;
-        let range = offset..offset.saturating_add(size.into());
-        self.requests.begin_read(ino, id, range.clone());
-        // A killed thread gets its reply before the read completes, and then holds no pages.
-        let waiting = InflightGuard { fs: Arc::clone(self), ino, id };
-        tokio::select! {
-            biased;
-            () = self.read_under_lease(waiting, file, range, &answer) => {}
-            () = answer.interrupted() => {}
+        if kind != ReadKind::Fill {
+            return self.serve(request, reply, InterruptPolicy::ProcessEnds, move |fs, answer| async move {
+                fs.read_directly(&file, range, kind, &answer).await;
+            });
         }
+
+        let id = request.request_id().0;
+        self.inodes.kernel_size(file.open.ino, |size| size.saw_request(request.pid()));
+        self.serve(request, reply, InterruptPolicy::KilledInBackground, move |fs, answer| async move {
+            let reply = |read| answer.send_result(read, |reply, bytes: bytes::Bytes| reply.data(&bytes));
+            // A killed thread gets its reply before the fill completes, and then holds no pages.
+            tokio::select! {
+                biased;
+                () = fs.cache.fill(id, (&file.inode, &file.open), range, reply) => {}
+                () = answer.interrupted() => {}
+            }
+        });
     }
 
-    async fn read_under_lease(
-        self: &Arc<Self>,
-        waiting: InflightGuard,
+    async fn read_directly(
+        &self,
         file: &File,
         range: Range<u64>,
+        kind: ReadKind,
         answer: &Responder<ReplyData>,
     ) {
-        let ino = waiting.ino;
-        let id = waiting.id;
-        let offset = range.start;
-        let length = usize::try_from(range.end - offset).unwrap_or(usize::MAX);
-        for attempt in 0..ATTEMPTS {
-            let term = self.client.read_lease(ino).await;
-            // Or a busy writer could make each attempt fail.
-            let _pin = (attempt > 0).then(|| self.pin_for_attempt(ino, attempt));
-            let read = self.client.read(&file.open, offset, length).await;
-            let is_short = read.as_ref().is_ok_and(|bytes| bytes.len() < length);
-            if is_short {
-                self.wait_for_truncations(ino).await;
-            }
-
-            let shrunk = if is_short { self.attr_if_shrunk(ino, term).await } else { None };
-            let runs_helper = shrunk.is_some_and(|attr| !self.helper_may_zero_a_write(&attr));
-            let _pin = runs_helper.then(|| self.pin_for_attempt(ino, attempt));
-
-            let stays = self.requests.end_read_if(ino, id, || self.lease_lasts(ino, term));
-            self.client.has_read(ino);
-
-            let shows_end = stays && is_short;
-            if shows_end && self.needs_refresh(ino) && !Box::pin(self.refresh_before_end(ino)).await {
-                self.requests.begin_read(ino, id, range.clone());
-                continue;
-            }
-            if !stays && read.is_ok() {
-                continue;
-            }
-
-            let reply = || answer.send_result(read, |reply, bytes| reply.data(&bytes));
-            let Some(attr) = shrunk.filter(|_| runs_helper) else {
-                drop(waiting);
-                reply();
-                if let Some(attr) = shrunk {
-                    let fs = Arc::clone(self);
-                    self.runtime.spawn(async move { fs.expire_last_pages(&attr, term).await });
-                }
-                return;
-            };
-            if Box::pin(self.lower_size(&attr, term, Waiter::Read, reply)).await {
-                return;
-            }
-            self.requests.begin_read(ino, id, range.clone());
+        let open = &file.inode;
+        let length = usize::try_from(range.end - range.start).unwrap_or(usize::MAX);
+        if kind == ReadKind::Asynchronous {
+            open.is_asynchronous.store(true, Ordering::SeqCst);
         }
 
-        let read = self.client.read(&file.open, offset, length).await;
-        self.wait_for_truncations(ino).await;
-        drop(waiting);
+        let _slot = tokio::select! {
+            biased;
+            slot = open.read_slots.acquire() => slot,
+            () = answer.interrupted() => return,
+        };
+        let read = self.client.read(&file.open, range.start, length).await;
+
+        // The program may go on to use these bytes through a mapping.
+        if open.has_pages() && read.as_ref().is_ok_and(|bytes| !bytes.is_empty()) {
+            self.cache.catch_up(open).await;
+        }
+
+        let mut quiet = None;
+        if kind == ReadKind::Asynchronous {
+            self.cache.prepare_completion(open).await;
+            quiet = Some(open.quiet.read().await);
+        }
         answer.send_result(read, |reply, bytes| reply.data(&bytes));
-        self.inodes.pages_dropped(ino);
-        self.drop_pages_of(ino, range).await;
+        drop(quiet);
     }
 }

@@ -1,21 +1,20 @@
-//! Writes that the kernel waits for, and appends.
+//! Writes through the kernel's pages: the write-back of mappings, and writes through cached descriptors.
 
+use super::File;
 use super::direct_io::failure::WriteReply;
-use super::direct_io::queue::EarlierWrites;
-use super::{File, InflightGuard};
 use crate::fuse::caller::Caller;
-use crate::fuse::file_growth::GrowthGuard;
+use crate::fuse::file_cache::cached_writes::WrittenPages;
+use crate::fuse::file_cache::write_queue::EarlierWrites;
 use crate::fuse::interrupt::{ErrorReply, InterruptPolicy};
-use crate::fuse::invalidation::refused_write::WrittenPages;
 use crate::fuse::state::MountState;
 use crate::kernel_cache::inflight_io::page_size;
+use crate::kernel_cache::size::KernelSize;
 use bytes::Bytes;
 use dfs_client::Privileges;
-use dfs_client::leases::Term;
-use dfs_proto::attr::{CAPABILITY, FLAG_APPEND};
 use dfs_proto::v1::{Cred, ErrorCode};
-use dfs_proto::{FsError, FsResult, InodeNo};
+use dfs_proto::{FsResult, InodeNo};
 use fuser::{Errno, FileHandle, ReplyWrite, Request, WriteFlags};
+use futures::future::OptionFuture;
 use std::ops::Range;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
@@ -56,17 +55,11 @@ struct Write<'a> {
     data: &'a [u8],
     range: Range<u64>,
     earlier: EarlierWrites,
-    /// A helper process is about to zero the pages after the file's end.
-    follows_helper: bool,
 }
 
 impl Write<'_> {
-    fn is_direct(&self) -> bool {
-        self.file.is_direct() && !self.to.is_write_back()
-    }
-
     fn length(&self) -> u32 {
-        u32::try_from(self.data.len()).expect("a write is below 16 MiB")
+        u32::try_from(self.range.end - self.range.start).expect("a write is below 16 MiB")
     }
 }
 
@@ -78,14 +71,19 @@ impl MountState {
         self.crash.saw_request(id);
 
         let range = to.offset..to.offset.saturating_add(data.len() as u64);
-        let pages = WrittenPages { fs: Arc::clone(self), ino, id, range: range.clone() };
+        let pages = WrittenPages { cache: Arc::clone(&self.cache), ino, id, range: range.clone() };
         let Ok(file) = self.file(to.handle) else { return WriteReply::refuse_lost(reply, to, pages) };
-        let Some(reply) = WriteReply::begin(reply, &file, to, pages) else { return };
+        let Some(reply) = WriteReply::begin(reply, &file, to, pages, self.has_async_dio()) else { return };
 
-        let earlier =
-            if to.is_write_back() { EarlierWrites::default() } else { self.writes_before(request, ino) };
-        let follows_helper = !to.is_write_back() && self.is_helper_truncating(ino);
-        let write = Write { to, file, data, range, earlier, follows_helper };
+        let write = if to.is_write_back() {
+            Write { to, file, data: self.within_file(to, data), range, earlier: EarlierWrites::default() }
+        } else {
+            file.inode.may_have_pages_to(range.end);
+            Write { to, file, data, range, earlier: self.writes_before(request, ino) }
+        };
+        if write.data.is_empty() {
+            return reply.written(write.length());
+        }
 
         match std::panic::catch_unwind(AssertUnwindSafe(|| self.try_buffer(request, &write))) {
             Ok(Some(Ok(()))) => self.reply_to_buffered(request, write, reply),
@@ -100,10 +98,18 @@ impl MountState {
         }
     }
 
+    /// The part of a write-back before the end of the file. A mapping never extends a file, but the kernel
+    /// cuts its pages at its own size, which can be larger.
+    fn within_file<'d>(&self, to: WriteTo, data: &'d [u8]) -> &'d [u8] {
+        let Some(size) = self.client.leased_size(to.ino) else { return data };
+        let left = usize::try_from(size.saturating_sub(to.offset)).unwrap_or(usize::MAX);
+        &data[..left.min(data.len())]
+    }
+
     /// None: the write has to wait.
     fn try_buffer(&self, request: &Request, write: &Write<'_>) -> Option<FsResult<()>> {
         let Write { to, file, data, .. } = write;
-        if write.is_direct() || to.appends() || !write.earlier.are_done() || write.follows_helper {
+        if to.appends() || !write.earlier.are_done() {
             return None;
         }
 
@@ -113,6 +119,7 @@ impl MountState {
         } else if to.is_write_back() {
             self.client.try_write_back(to.ino, to.offset, data)
         } else {
+            let _quiet = file.inode.quiet.try_read().ok()?;
             // The client declines if the writer's groups matter.
             let privileges = to.privileges(|| Caller::of(request).without_groups());
             self.client.try_write(&file.open, to.offset, data, &privileges)
@@ -126,13 +133,13 @@ impl MountState {
         let id = request.request_id().0;
 
         self.crash.changed(ino);
-        if to.is_write_back() || !self.requests.written_at_once(ino, id, &range) {
+        if to.is_write_back() || !self.cache.requests.written_at_once(ino, id, &range) {
             return reply.written(written);
         }
 
-        let waiting = self.register_write(ino, id, &range);
+        let waiting = self.cache.register_write(ino, id, &range);
         self.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
-            fs.invalidate_written_pages(ino, id, &range).await;
+            fs.cache.invalidate_written_pages(ino, id, &range).await;
             drop(waiting);
             answer.send(|reply| reply.written(written));
         });
@@ -140,8 +147,7 @@ impl MountState {
 
     fn write_on_runtime(self: &Arc<Self>, request: &Request, write: Write<'_>, reply: WriteReply) {
         let written = write.length();
-        let direct = write.is_direct();
-        let Write { to, file, data, range, earlier, follows_helper } = write;
+        let Write { to, file, data, range, earlier } = write;
         let ino = to.ino;
         let id = request.request_id().0;
         let write_back = to.is_write_back();
@@ -155,25 +161,22 @@ impl MountState {
         // only for memory, and must be buffered before the lease ends: later it would overwrite other
         // clients' data.
         let has_lease = write_back && self.client.is_leased(ino);
-        let waiting = (!direct && !has_lease).then(|| self.register_write(ino, id, &range));
+        let waiting = (!has_lease).then(|| self.cache.register_write(ino, id, &range));
 
         self.serve(request, reply, policy, move |fs, answer| async move {
             let term = fs.client.lease_term(ino);
             let ends_privileges = !write_back && fs.may_end_privileges(caller, ino);
             let mut offset = to.offset;
-            // A larger size would show the pages that an append has filled at the wrong place.
-            let fills_pages = !direct && to.appends() && fs.may_have_valid_page(ino, &range);
-            let growth = fills_pages.then(|| GrowthGuard::new(&fs, ino));
+            let mut hidden = None;
 
             let write = async {
                 earlier.wait().await;
-                if follows_helper {
-                    fs.wait_for_size_helper(ino).await;
+                let _quiet = OptionFuture::from((!write_back).then(|| file.inode.quiet.read())).await;
+                if to.appends() && fs.cache.may_have_valid_page(ino, &range) {
+                    hidden = Some(file.inode.hide_pages().await);
                 }
 
-                if direct {
-                    fs.write_directly(&file, to, &data, &privileges).await
-                } else if write_back {
+                if write_back {
                     file.open.fence().cancel(pin!(fs.client.write_back(ino, to.offset, &data))).await
                 } else if to.appends() {
                     offset = fs.client.append(&file.open, &data, &privileges).await?;
@@ -183,158 +186,36 @@ impl MountState {
                 }
             };
 
-            let mut was_interrupted = false;
             let done = tokio::select! {
                 biased;
                 // What still waits when it is given up is never written: it would come over what others write
                 // from here on.
-                () = answer.interrupted(), if !write_back => {
-                    was_interrupted = true;
-                    Err(ErrorCode::ErrorInterrupted.into())
-                }
+                () = answer.interrupted(), if !write_back => Err(ErrorCode::ErrorInterrupted.into()),
                 done = write => done,
             };
 
+            if offset != to.offset {
+                fs.inodes.kernel_size(ino, KernelSize::mark_stale);
+            }
+
             // Also after an error: a part of the data may have been buffered.
-            let is_cached = !direct && !write_back;
-            let is_invalidated = is_cached && fs.invalidate_before_reply(ino, id, &range, offset, term).await;
+            let is_invalidated =
+                !write_back && fs.cache.invalidate_before_reply(ino, id, &range, offset, term).await;
             drop(waiting);
-            drop(growth);
+            drop(hidden);
             if ends_privileges {
                 fs.invalidate_privileges(ino);
             }
 
             fs.crash.changed(ino);
             answer.send_result(done, |reply, ()| reply.written(written));
-            // The data may have been written, at an unknown offset. Invalidate as `write_directly` does, but
-            // all pages.
-            if direct
-                && was_interrupted
-                && let Ok(node) = fs.inodes.node(ino)
-            {
-                fs.drop_pages(node, 0, 0).await;
-            }
 
             // A recall has skipped its pages. Around the written range, they may hold data that another
             // client has changed since.
-            if !direct && !is_invalidated && !fs.lease_lasts(ino, term) {
-                fs.drop_pages_of(ino, range).await;
+            if !is_invalidated && !fs.cache.lease_lasts(ino, term) {
+                let pages = range.start / page_size()..range.end.div_ceil(page_size());
+                fs.cache.invalidate_page_range(ino, &pages).await;
             }
         });
-    }
-
-    /// Only a read or a write of all of it makes a page valid.
-    fn may_have_valid_page(&self, ino: InodeNo, written: &Range<u64>) -> bool {
-        written.end - written.start >= page_size() || self.inodes.is_read(ino)
-    }
-
-    /// Invalidates the pages of a write if they may be wrong, and returns whether it did. After the reply,
-    /// that would make the kernel discard the size which the program's next read requests.
-    ///
-    /// The kernel has put the data at `assumed`, and the client at `offset`. `term` is from before the write.
-    async fn invalidate_before_reply(
-        self: &Arc<Self>,
-        ino: InodeNo,
-        id: u64,
-        assumed: &Range<u64>,
-        offset: u64,
-        term: Option<Term>,
-    ) -> bool {
-        let is_overtaken = self.requests.written(ino, id);
-        let may_be_stale = is_overtaken || !self.lease_lasts(ino, term);
-
-        if offset != assumed.start && (may_be_stale || self.may_have_valid_page(ino, assumed)) {
-            self.invalidate_misplaced_append(ino, id, assumed, offset).await;
-            return true;
-        }
-
-        if may_be_stale {
-            self.invalidate_written_pages(ino, id, assumed).await;
-        }
-        may_be_stale
-    }
-
-    fn register_write(self: &Arc<Self>, ino: InodeNo, id: u64, range: &Range<u64>) -> InflightGuard {
-        self.requests.begin_write(ino, id, range.clone());
-        InflightGuard { fs: Arc::clone(self), ino, id }
-    }
-
-    /// Before a write through its pages the kernel ends a capability by itself, root's, too; not under
-    /// FOPEN_DIRECT_IO.
-    pub(super) fn must_end_capability(&self, file: &File) -> bool {
-        file.is_direct()
-            && self.client.cached_attr(file.open.ino).is_some_and(|(attr, _)| attr.has_capability)
-    }
-
-    /// Does what the kernel leaves out under FOPEN_DIRECT_IO.
-    pub(super) async fn prepare_uncached_write(
-        &self,
-        file: &File,
-        to: WriteTo,
-        privileges: &Privileges,
-    ) -> FsResult<()> {
-        let ino = file.open.ino;
-        let keeps = *privileges == Privileges::Keep && self.client.taken_for(&Cred::default()).uid == 0;
-        if keeps && self.must_end_capability(file) {
-            match self.client.removexattr(&Cred::default(), ino, CAPABILITY).await {
-                Err(error) if error.code != ErrorCode::ErrorNoData => return Err(error),
-                _ => {}
-            }
-        }
-
-        if !to.appends() && self.client.getattr(ino).await?.flags & FLAG_APPEND != 0 {
-            return Err(FsError::new(ErrorCode::ErrorNotPermitted, "the append-only flag is set"));
-        }
-        Ok(())
-    }
-
-    /// Writes what does not stay in the kernel: at the end of the file as it is at that moment, unless
-    /// fcntl(2) has taken O_APPEND away.
-    pub(super) async fn write_directly(
-        self: &Arc<Self>,
-        file: &File,
-        to: WriteTo,
-        data: &[u8],
-        privileges: &Privileges,
-    ) -> FsResult<()> {
-        let ino = file.open.ino;
-        self.prepare_uncached_write(file, to, privileges).await?;
-
-        let (offset, mut growth_guard) = if to.appends() {
-            // A file that this mount does not read can report its size without waiting for the disks.
-            let mark = || self.inodes.is_read(ino).then(|| GrowthGuard::new(self, ino));
-            self.client.append_marked(&file.open, data, privileges, mark).await?
-        } else {
-            self.client.write(&file.open, to.offset, data, privileges).await?;
-            (to.offset, None)
-        };
-
-        if self.inodes.known(ino).is_some_and(|known| known.has_pages) && self.inodes.changed(ino, 0) {
-            // Answers with the old end that the kernel has not begun to take in count no more.
-            self.invalidate_attr(ino);
-        }
-        if self.size_recipients.has(ino) {
-            growth_guard.get_or_insert_with(|| GrowthGuard::new(self, ino));
-            self.wait_for_size_recipients(ino).await;
-        }
-
-        if self.inodes.take_has_read_pages(ino) {
-            // The kernel invalidated the range that it expected, and did so before the write. Other threads
-            // may have read the old last page since, which has zeroes after the old end.
-            let end = offset.max(to.offset).saturating_add(data.len() as u64);
-            growth_guard.get_or_insert_with(|| GrowthGuard::new(self, ino));
-            self.drop_pages_of(ino, offset.min(to.offset)..end).await;
-        }
-        drop(growth_guard);
-
-        if to.open_flags & libc::O_DSYNC != 0 {
-            // Of a mount with `sync`, too. After writes that it keeps the kernel asks for it by itself.
-            if to.appends() {
-                self.client.sync_append(ino, offset, data).await?;
-            } else {
-                self.client.fsync(ino).await?;
-            }
-        }
-        Ok(())
     }
 }

@@ -14,7 +14,7 @@
 //!              a size, after aio and io_uring ──► EINTR; nothing is cut
 //! ```
 //!
-//! Files opened for append (FOPEN_DIRECT_IO) get no second write: the program would see a write of 0 bytes.
+//! Descriptors with FOPEN_DIRECT_IO get no second write: the program would see a write of 0 bytes.
 //! For them, the next size change may be the program's own truncation to undo a partial write. `/proc` shows
 //! whether the thread is in ftruncate(2). If that is unknown, or the request comes from io_uring, the reply
 //! is EINTR: a program can retry, and the kernel ignores the error. The kernel holds the inode lock from the
@@ -28,8 +28,8 @@
 //! call that the thread is in.
 
 use crate::fuse::caller::Caller;
+use crate::fuse::file_cache::cached_writes::WrittenPages;
 use crate::fuse::interrupt::ErrorReply;
-use crate::fuse::invalidation::refused_write::WrittenPages;
 use crate::fuse::ops::files::{File, WriteTo};
 use crate::fuse::ops::locks::in_call;
 use crate::fuse::state::MountState;
@@ -150,7 +150,7 @@ impl FailedDirectWrite {
     }
 }
 
-/// The reply to a direct write under FUSE_ASYNC_DIO.
+/// The reply to a queued direct write.
 pub struct PartReply {
     pub reply: ReplyWrite,
     pub fs: Arc<MountState>,
@@ -168,7 +168,7 @@ impl ErrorReply for PartReply {
     fn refuse(self, errno: Errno) {
         let Self { reply, fs, file, part } = self;
         file.refusal.record_part(part, errno);
-        fs.discard_unstored(file.open.ino, errno, move || reply.error(errno));
+        fs.cache.discard_unstored(file.open.ino, errno, move || reply.error(errno));
     }
 }
 
@@ -183,13 +183,19 @@ pub struct WriteReply {
 
 impl WriteReply {
     /// None: it was the second write after one that had failed, and has got the error.
-    pub fn begin(reply: ReplyWrite, file: &Arc<File>, to: WriteTo, pages: WrittenPages) -> Option<Self> {
+    pub fn begin(
+        reply: ReplyWrite,
+        file: &Arc<File>,
+        to: WriteTo,
+        pages: WrittenPages,
+        has_async_dio: bool,
+    ) -> Option<Self> {
         // Pages of a mapping come at any time, and through any file.
         if to.is_write_back() {
             return Some(Self { reply, direct: None, pages: None });
         }
 
-        let refused = file.refusal.begin(to.offset).filter(|_| !pages.fs.has_async_dio());
+        let refused = file.refusal.begin(to.offset);
         // The kernel names a lock owner only for direct writes.
         if to.write_flags.contains(WriteFlags::FUSE_WRITE_LOCKOWNER) {
             return Some(Self { reply, direct: Some((Arc::clone(file), to.offset)), pages: None });
@@ -197,11 +203,11 @@ impl WriteReply {
 
         let reply = Self { reply, direct: None, pages: Some(pages) };
         match refused {
-            Some(errno) => {
+            Some(errno) if !has_async_dio => {
                 reply.refuse(errno);
                 None
             }
-            None => Some(reply),
+            _ => Some(reply),
         }
     }
 
@@ -223,15 +229,12 @@ impl ErrorReply for WriteReply {
             return pages.discard(errno, move || self.reply.error(errno));
         }
 
-        let mut again = false;
-        if let Some((file, offset)) = self.direct {
-            file.refusal.replace(Some((offset, errno)));
-            again = !file.is_direct();
-        }
-        if again {
-            self.reply.written(0);
-        } else {
-            self.reply.error(errno);
+        match self.direct {
+            Some((file, offset)) => {
+                file.refusal.replace(Some((offset, errno)));
+                self.reply.written(0);
+            }
+            None => self.reply.error(errno),
         }
     }
 }
@@ -241,7 +244,7 @@ impl MountState {
     pub(super) async fn error_of_previous_part(&self, file: &File, part: Part) -> Option<Errno> {
         let errno = file.refusal.begin_part(part)?;
         // Under FOPEN_DIRECT_IO, such a call ends at its first error. So this is a new one.
-        if file.is_direct() && in_call(part.thread, SYNCHRONOUS_WRITES).await {
+        if file.is_direct && in_call(part.thread, SYNCHRONOUS_WRITES).await {
             return None;
         }
 
@@ -267,12 +270,16 @@ impl MountState {
             // The call may have begun anywhere before the part that failed.
             file.refusal.replace(None).is_some()
         } else {
-            file.refusal.take_crashed() || (file.is_direct() && file.refusal.may_be_kernels(size))
+            file.refusal.take_crashed() || (file.is_direct && file.refusal.may_be_kernels(size))
         };
-        let is_kernels = if follows_failure {
+        // Without O_APPEND and O_DIRECT it can cut only what the kernel has missed.
+        let may_cut = file.writes_directly || self.cache.is_size_stale(file.open.ino);
+        let is_kernels = if !may_cut {
+            false
+        } else if follows_failure {
             !in_call(caller.thread, &[libc::SYS_ftruncate]).await
         } else {
-            file.writes_directly && in_call(caller.thread, WRITES).await
+            in_call(caller.thread, WRITES).await
         };
         if !is_kernels {
             return Ok(None);

@@ -1,30 +1,26 @@
-//! Direct writes under FUSE_ASYNC_DIO. A request does not show whether the kernel waits for it, so each is
-//! treated as if it did not.
+//! Direct writes. A request does not show whether the kernel waits for it, so each is treated as if it did not.
 //!
 //! ```text
-//! queue ─▶ wait for its turn ─▶ buffer ─▶ leave the queue ─▶ invalidate ─▶ sync, if O_DSYNC ─▶ reply
+//! queue ─▶ wait for its turn ─▶ drop its pages ─▶ buffer ─▶ leave the queue ─▶ sync, if O_DSYNC ─▶ reply
 //! ```
 
 use super::failure::{Part, PartReply};
-use super::queue::{EarlierWrites, Target, Turn};
 use crate::fuse::caller::Caller;
+use crate::fuse::file_cache::write_queue::{EarlierWrites, Target, Turn};
 use crate::fuse::interrupt::InterruptPolicy;
 use crate::fuse::ops::files::{File, WriteTo};
 use crate::fuse::reply::Responder;
 use crate::fuse::state::MountState;
+use crate::kernel_cache::size::KernelSize;
 use bytes::Bytes;
 use dfs_client::Privileges;
+use dfs_proto::attr::{CAPABILITY, FLAG_APPEND};
 use dfs_proto::v1::{Cred, ErrorCode};
-use dfs_proto::{FsResult, InodeNo};
+use dfs_proto::{FsError, FsResult, InodeNo};
 use fuser::{ReplyWrite, Request, WriteFlags};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
-
-/// How long a reply waits for pages that are being read. Their read may be waiting for this request's slot
-/// in the kernel. The invalidation continues.
-const INVALIDATION_WAIT: Duration = Duration::from_secs(10);
 
 /// A direct write that has its place in the queue.
 pub struct QueuedWrite {
@@ -47,7 +43,7 @@ impl QueuedWrite {
 }
 
 impl MountState {
-    /// None: it is no direct write, or the kernel sends those one at a time.
+    /// None: it is no direct write, or one that the kernel repeats through its pages if it fails.
     pub fn queue_write(&self, request: &Request, to: WriteTo, length: usize) -> Option<QueuedWrite> {
         // The kernel names a lock owner only for direct writes.
         if !to.write_flags.contains(WriteFlags::FUSE_WRITE_LOCKOWNER) {
@@ -55,6 +51,10 @@ impl MountState {
         }
 
         let file = self.files.get(to.handle)?;
+        if !file.is_direct && !self.has_async_dio() {
+            return None;
+        }
+
         let part = Part {
             id: request.request_id().0,
             thread: request.pid(),
@@ -63,21 +63,26 @@ impl MountState {
             appends: to.appends(),
         };
 
-        let direct = self.direct_file(&file)?;
-        if to.open_flags & libc::O_DIRECT != 0 {
-            direct.has_requests.store(true, Ordering::Relaxed);
+        if self.is_asynchronous(to) {
+            file.inode.is_asynchronous.store(true, Ordering::SeqCst);
         }
 
         let target = if part.appends { Target::End } else { Target::Range(part.range()) };
-        let turn = direct.writes.push(part.id, target);
+        let turn = file.inode.writes.push(part.id, target);
         Some(QueuedWrite { file, to, part, caller: Caller::of(request), turn })
+    }
+
+    fn is_asynchronous(&self, to: WriteTo) -> bool {
+        to.open_flags & libc::O_DIRECT != 0 && self.has_async_dio()
     }
 
     /// The direct writes that were submitted before a request. Call it in the request's callback.
     pub fn writes_before(&self, request: &Request, ino: InodeNo) -> EarlierWrites {
-        EarlierWrites(self.direct_files.get(ino).map(|direct| {
-            self.arrivals.wait_for_earlier();
-            direct.writes.behind_all(request.request_id().0)
+        EarlierWrites(self.cache.open.get(ino).map(|open| {
+            if open.is_asynchronous.load(Ordering::SeqCst) {
+                self.arrivals.wait_for_earlier();
+            }
+            open.writes.behind_all(request.request_id().0)
         }))
     }
 
@@ -88,7 +93,12 @@ impl MountState {
         data: &[u8],
         reply: ReplyWrite,
     ) {
-        self.arrivals.wait_for_earlier();
+        // Recent kernels also send the parts of AIO and io_uring calls without O_DIRECT at once.
+        let is_in_order = write.file.inode.writes.continues(write.part.range());
+        if !is_in_order || write.file.inode.is_asynchronous.load(Ordering::SeqCst) {
+            self.arrivals.wait_for_earlier();
+        }
+
         let progress = match self.buffer_at_once(&write, data) {
             Some(result) => Progress::Done(result),
             None => {
@@ -99,13 +109,14 @@ impl MountState {
         let reply =
             PartReply { reply, fs: Arc::clone(self), file: Arc::clone(&write.file), part: write.part };
         self.serve(request, reply, InterruptPolicy::ProcessEnds, move |fs, answer| async move {
+            let has_waited = matches!(progress, Progress::Waiting(..));
             let result = match progress {
                 Progress::Done(result) => result,
                 Progress::Waiting(data, privileges) => {
                     fs.buffer_in_turn(&write, &data, &privileges, &answer).await
                 }
             };
-            fs.complete_write(write, result, &answer).await;
+            fs.complete_write(write, result, has_waited, &answer).await;
         });
     }
 
@@ -117,7 +128,8 @@ impl MountState {
 
         let _runtime = self.runtime.enter();
         let privileges = write.privileges(Caller::without_groups);
-        let buffer = AssertUnwindSafe(|| self.client.try_write(&file.open, to.offset, data, &privileges));
+        let buffer = || self.client.try_write(&file.open, to.offset, data, &privileges);
+        let buffer = AssertUnwindSafe(|| file.inode.try_write(to.offset, buffer));
         // The panic hook has logged it.
         std::panic::catch_unwind(buffer).unwrap_or_else(|_| Some(Err(ErrorCode::ErrorIo.into())))
     }
@@ -137,13 +149,12 @@ impl MountState {
                 return Err(ErrorCode::ErrorInterrupted.into());
             }
 
+            self.prepare_uncached_write(file, *to, privileges).await?;
             if part.appends {
-                return self.write_directly(file, *to, data, privileges).await;
+                return self.append_directly(file, *to, data, privileges).await;
             }
-            if file.is_direct() {
-                self.prepare_uncached_write(file, *to, privileges).await?;
-            }
-            self.client.write(&file.open, to.offset, data, privileges).await
+            let write = self.client.write(&file.open, to.offset, data, privileges);
+            self.cache.write(&file.inode, Some(part.range()), write).await
         };
 
         let ends_privileges = self.may_end_privileges(*caller, to.ino);
@@ -160,10 +171,71 @@ impl MountState {
         result
     }
 
+    /// Before a write through its pages the kernel ends a capability by itself, root's, too; not under
+    /// FOPEN_DIRECT_IO.
+    fn must_end_capability(&self, file: &File) -> bool {
+        file.is_direct && self.client.cached_attr(file.open.ino).is_some_and(|(attr, _)| attr.has_capability)
+    }
+
+    /// Does what the kernel leaves out under FOPEN_DIRECT_IO.
+    async fn prepare_uncached_write(
+        &self,
+        file: &File,
+        to: WriteTo,
+        privileges: &Privileges,
+    ) -> FsResult<()> {
+        let ino = file.open.ino;
+        let keeps = *privileges == Privileges::Keep && self.client.taken_for(&Cred::default()).uid == 0;
+        if keeps && self.must_end_capability(file) {
+            match self.client.removexattr(&Cred::default(), ino, CAPABILITY).await {
+                Err(error) if error.code != ErrorCode::ErrorNoData => return Err(error),
+                _ => {}
+            }
+        }
+
+        // The kernel does not know the flag, and lets fcntl(2) clear O_APPEND.
+        let has_stopped_appending = file.open.flags.append && !to.appends();
+        if has_stopped_appending && self.client.getattr(ino).await?.flags & FLAG_APPEND != 0 {
+            return Err(FsError::new(ErrorCode::ErrorNotPermitted, "the append-only flag is set"));
+        }
+        Ok(())
+    }
+
+    /// Writes at the end of the file as it is at that moment.
+    async fn append_directly(
+        &self,
+        file: &File,
+        to: WriteTo,
+        data: &[u8],
+        privileges: &Privileges,
+    ) -> FsResult<()> {
+        let ino = to.ino;
+        let append = async {
+            let offset = self.client.append(&file.open, data, privileges).await?;
+            if offset != to.offset {
+                // The kernel goes on from the size that it had.
+                self.inodes
+                    .kernel_size(ino, |size| size.may_rise_to(to.offset.saturating_add(data.len() as u64)));
+                self.inodes.kernel_size(ino, KernelSize::mark_stale);
+            }
+            FsResult::Ok(offset)
+        };
+        let offset = self.cache.write(&file.inode, None, append).await?;
+
+        if offset > to.offset {
+            self.cache.catch_up(&file.inode).await;
+        }
+        if to.open_flags & libc::O_DSYNC != 0 {
+            self.client.sync_append(ino, offset, data).await?;
+        }
+        Ok(())
+    }
+
     async fn complete_write(
         self: &Arc<Self>,
         write: QueuedWrite,
         result: FsResult<()>,
+        has_waited: bool,
         answer: &Responder<PartReply>,
     ) {
         let QueuedWrite { file, to, part, caller, turn } = write;
@@ -173,39 +245,23 @@ impl MountState {
         if let Err(error) = result {
             // First, so that the next part finds the failure.
             answer.fail(&error);
-            drop(turn);
-
-            // Some of it may have been written; of an append, at an unknown offset.
-            if let Ok(node) = self.inodes.node(ino) {
-                let (offset, length) = if part.appends { (0, 0) } else { (part.start, part.length.into()) };
-                self.requests.pages_dropped(ino);
-                self.drop_pages(node, offset, length).await;
-            }
-            return;
+            return drop(turn);
         }
 
+        drop(turn);
         if part.appends {
-            drop(turn);
             answer.send(PartReply::written);
             return;
         }
 
-        // The kernel invalidates at submission, so only pages read since then are stale. For FOPEN_DIRECT_IO,
-        // old kernels do not invalidate at all.
-        let has_pages = || self.inodes.known(ino).is_some_and(|known| known.has_pages);
-        let may_be_cached = self.inodes.is_read(ino) || (file.is_direct() && has_pages());
-        // A buffered write that waits for this one may keep a page locked.
-        drop(turn);
-
-        // The helper of a refresh outlasts the writes that have passed here.
-        if let Some(direct) = file.direct.get() {
-            drop(self.wait_for_refresh(ino, direct).await);
+        let is_asynchronous = self.is_asynchronous(to);
+        if is_asynchronous {
+            self.cache.prepare_completion(&file.inode).await;
+            drop(file.inode.quiet.read().await);
         }
-
-        self.invalidate_attr(ino);
-        if may_be_cached {
-            let _in_time =
-                tokio::time::timeout(INVALIDATION_WAIT, self.drop_pages_of(ino, part.range())).await;
+        // For AIO the kernel invalidates the attributes at submission, and may have fetched them again since.
+        if is_asynchronous || has_waited || self.inodes.changed(ino, caller.thread) {
+            self.cache.invalidate_attr(ino);
         }
 
         if to.open_flags & libc::O_DSYNC == 0 {

@@ -35,7 +35,14 @@ struct Entry {
 
 /// By request id. The kernel's `max_background` bounds it. Clones share it.
 #[derive(Clone, Default)]
-pub struct WriteQueue(Arc<Mutex<BTreeMap<u64, Entry>>>);
+pub struct WriteQueue(Arc<Mutex<Writes>>);
+
+#[derive(Default)]
+struct Writes {
+    entries: BTreeMap<u64, Entry>,
+    /// Where the latest one has ended.
+    end: u64,
+}
 
 /// A request's place in the order. A write leaves the queue when this is dropped.
 pub struct Turn {
@@ -46,8 +53,14 @@ pub struct Turn {
 
 impl WriteQueue {
     pub fn push(&self, id: u64, target: Target) -> Turn {
-        self.0.lock().insert(id, Entry { target: target.clone(), done: None });
+        self.0.lock().entries.insert(id, Entry { target: target.clone(), done: None });
         Turn { queue: self.clone(), id, target }
+    }
+
+    /// Records a write, and returns whether it begins where the previous one has ended. No part of its call
+    /// is missing before it then.
+    pub fn continues(&self, range: Range<u64>) -> bool {
+        std::mem::replace(&mut self.0.lock().end, range.end) == range.start
     }
 
     /// The turn of another kind of request, for which no write waits.
@@ -58,7 +71,7 @@ impl WriteQueue {
 
 impl Turn {
     fn predecessor(&self) -> Option<watch::Receiver<()>> {
-        let mut entries = self.queue.0.lock();
+        let entries = &mut self.queue.0.lock().entries;
         let (_, entry) =
             entries.range_mut(..self.id).rfind(|(_, entry)| self.target.must_follow(&entry.target))?;
         Some(entry.done.get_or_insert_default().subscribe())
@@ -77,7 +90,7 @@ impl Turn {
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        let entry = self.queue.0.lock().remove(&self.id);
+        let entry = self.queue.0.lock().entries.remove(&self.id);
         // Wakes its waiters outside the lock.
         drop(entry);
     }

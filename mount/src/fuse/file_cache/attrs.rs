@@ -1,0 +1,248 @@
+//! The size, mode and owner of an open file in the kernel.
+//!
+//! `stat` returns the values of its reply. But `lseek`, page faults, cached reads and permission checks use
+//! what the kernel has stored, and a reply is a poor way to change that (`fuse_change_attributes` in
+//! fs/fuse/inode.c):
+//!
+//! * The kernel discards it if the inode was invalidated or written since the request.
+//! * A thread that stores a new size then drops and zeroes the pages after it, whenever it next runs. By then
+//!   they may hold appended data, or a mapping's changes.
+//!
+//! So where it matters, the kernel gets the values before the reply. A notification raises the size, and
+//! touches no page. Only a [helper process](super::helper) can lower it, or store a mode and an owner.
+
+use super::FileCache;
+use super::open_inodes::OpenInode;
+use crate::kernel_cache::notify::log_failure;
+use crate::kernel_cache::size::{KernelSize, RightsState};
+use dfs_proto::v1::{Attr, Kind};
+use dfs_proto::{FsResult, InodeNo};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+/// How long the size stays unraised for a write that waits for the cluster.
+const WRITE_WAIT: Duration = Duration::from_secs(1);
+
+/// What the caller of a request does with the attributes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Use {
+    /// `stat`, or a permission check.
+    Attributes,
+    /// A seek or a cached read, which uses the stored size.
+    StoredSize,
+}
+
+/// Holds the lease that a reply has waited for. It must live until the reply is sent.
+pub struct Settled {
+    cache: Arc<FileCache>,
+    ino: InodeNo,
+}
+
+impl Drop for Settled {
+    fn drop(&mut self) {
+        self.cache.client.has_read(self.ino);
+    }
+}
+
+impl FileCache {
+    /// Whether the reply to a thread needs [`FileCache::settle`] first.
+    pub fn is_unsettled(&self, thread: u32, attr: &Attr, purpose: Use) -> bool {
+        let Some(open) = self.open_file(attr) else { return false };
+        let uses_size = purpose == Use::StoredSize;
+        let differs = || {
+            let may_be_below = self.inodes.kernel_size(open.ino, |size| size.may_be_below(attr.size));
+            may_be_below || self.must_lower_size(&open, attr.size)
+        };
+
+        let is_needed = (uses_size && self.is_size_stale(open.ino))
+            || (uses_size && self.must_lower_size(&open, attr.size))
+            || (open.has_pages() && differs())
+            || self.may_discard_rights(&open, attr);
+        is_needed && !self.helpers.owns(thread)
+    }
+
+    /// Call before a thread receives the attributes of an inode. Returns those to report. None: the inode is
+    /// not open, and the reply needs no preparation.
+    pub async fn settle(
+        self: &Arc<Self>,
+        thread: u32,
+        ino: InodeNo,
+        purpose: Use,
+    ) -> Option<(FsResult<Attr>, Settled)> {
+        let open = self.open.get(ino)?;
+
+        // Under a lease, no size that the kernel stores predates the last write elsewhere.
+        let settled = Settled { cache: Arc::clone(self), ino };
+        self.client.read_lease(ino).await;
+        let mut result = self.client.getattr(ino).await;
+
+        if let Ok(attr) = &result
+            && self.is_unsettled(thread, attr, purpose)
+        {
+            result = Box::pin(self.correct(&open, *attr, purpose)).await;
+        }
+        Some((result, settled))
+    }
+
+    async fn correct(
+        self: &Arc<Self>,
+        open: &Arc<OpenInode>,
+        mut attr: Attr,
+        purpose: Use,
+    ) -> FsResult<Attr> {
+        let needs_size = purpose == Use::StoredSize || open.has_pages();
+        let must_lower = needs_size && self.must_lower_size(open, attr.size);
+
+        // A raise also discards the replies to permission checks.
+        if must_lower || self.has_new_rights(&attr) {
+            self.store(open).await;
+            attr = self.client.getattr(open.ino).await?;
+        }
+        if needs_size {
+            self.raise_size(open, &attr).await;
+        }
+        Ok(attr)
+    }
+
+    /// Records that a thread is about to receive attributes, which the kernel may cache for `ttl`.
+    pub fn record_reply(&self, thread: u32, attr: &Attr, ttl: Duration) {
+        if attr.kind() != Kind::File {
+            return;
+        }
+
+        let ino = InodeNo(attr.ino);
+        let is_unleased = ttl.is_zero() && self.client.lease_term(ino).is_none();
+        self.inodes.kernel_size(ino, |size| {
+            if is_unleased {
+                size.mark_stale();
+            }
+            size.report(attr);
+        });
+        self.record_helper_answer(thread, attr);
+    }
+
+    /// Whether the kernel may have missed another client's append.
+    pub fn is_size_stale(&self, ino: InodeNo) -> bool {
+        self.inodes.kernel_size(ino, |size| size.may_be_smaller())
+    }
+
+    /// Raises the kernel's size to that of `attr`, unless it has that already.
+    pub async fn raise_size(self: &Arc<Self>, open: &OpenInode, attr: &Attr) {
+        let ino = open.ino;
+        let term = self.client.lease_term(ino);
+        let current = self.client.attr_at_once(ino).map(|(current, _)| current.size);
+        let size = current.unwrap_or(attr.size);
+
+        if self.inodes.kernel_size(ino, |known| known.may_be_below(size)) {
+            let Ok(_no_writes) = tokio::time::timeout(WRITE_WAIT, open.fills.read()).await else { return };
+            self.notify_size(ino, size).await;
+        }
+
+        self.inodes.kernel_size(ino, |known| known.raised(size, current.is_some()));
+        let was_truncated = self.client.leased_size(ino).is_some_and(|now| now < size);
+        if was_truncated {
+            self.inodes.kernel_size(ino, |known| {
+                known.may_fall_to(0);
+                known.may_rise_to(size);
+            });
+        }
+        if was_truncated || !self.lease_lasts(ino, term) {
+            self.inodes.kernel_size(ino, KernelSize::mark_stale);
+        }
+    }
+
+    /// The kernel raises its size first, and may then wait for a page that a request keeps locked.
+    pub(super) async fn notify_size(self: &Arc<Self>, ino: InodeNo, size: u64) {
+        let Ok(node) = self.inodes.node(ino) else { return };
+        self.inodes.kernel_size(ino, |known| known.may_rise_to(size));
+
+        let raise = move |cache: &Self| {
+            if let Some(kernel) = cache.kernel.get() {
+                log_failure(kernel.raise_size(node, size));
+            }
+        };
+        self.notify_until_blocked(raise).await;
+    }
+
+    /// Raises the kernel's size if another client may have extended the file. It recalls no lease.
+    pub async fn catch_up(self: &Arc<Self>, open: &Arc<OpenInode>) {
+        if open.has_readers()
+            && self.is_size_stale(open.ino)
+            && let Ok(attr) = Box::pin(self.client.getattr(open.ino)).await
+        {
+            Box::pin(self.show_growth(open, &attr)).await;
+        }
+    }
+
+    pub(super) async fn show_growth(self: &Arc<Self>, open: &Arc<OpenInode>, attr: &Attr) {
+        let grows = self.inodes.kernel_size(open.ino, |size| size.may_be_below(attr.size));
+        // The raise discards the replies to permission checks in progress.
+        if grows && self.has_new_rights(attr) {
+            self.store(open).await;
+        }
+        self.raise_size(open, attr).await;
+    }
+
+    /// Call before the reply to a request with O_DIRECT. Its completion can make the kernel discard a reply
+    /// that was sent before the file had such requests (`fuse_aio_complete` in fs/fuse/file.c).
+    pub async fn prepare_completion(self: &Arc<Self>, open: &Arc<OpenInode>) {
+        let start = async || -> FsResult<()> {
+            if self.inodes.kernel_size(open.ino, |size| size.may_be_stale()) {
+                let attr = self.client.getattr(open.ino).await?;
+                if self.may_lack(open, &attr) {
+                    self.store(open).await;
+                }
+            }
+            Ok(())
+        };
+
+        // After an error, the next request tries again.
+        let _result = open.started.get_or_try_init(|| Box::pin(start())).await;
+    }
+
+    /// Whether the kernel may have other rights than these, or a larger size.
+    pub(super) fn may_lack(&self, open: &OpenInode, attr: &Attr) -> bool {
+        let has_rights = self.rights_state(attr) == RightsState::Stored;
+        !has_rights || self.must_lower_size(open, attr.size)
+    }
+
+    /// Whether the kernel's size may exceed the file's.
+    pub(super) fn must_lower_size(&self, open: &OpenInode, size: u64) -> bool {
+        let has_had_time = || self.inodes.has_settled_at(open.ino, size) && !self.may_discard_replies(open);
+        self.inodes.kernel_size(open.ino, |known| known.may_exceed(size)) && !has_had_time()
+    }
+
+    /// Whether a local write may make the kernel discard another client's new mode or owner. A permission
+    /// check would then use the old ones.
+    fn may_discard_rights(&self, open: &OpenInode, attr: &Attr) -> bool {
+        self.has_new_rights(attr) && self.may_discard_replies(open)
+    }
+
+    fn may_discard_replies(&self, open: &OpenInode) -> bool {
+        open.is_asynchronous.load(SeqCst) || self.client.is_written(open.ino)
+    }
+
+    fn has_new_rights(&self, attr: &Attr) -> bool {
+        self.rights_state(attr) == RightsState::New
+    }
+
+    fn rights_state(&self, attr: &Attr) -> RightsState {
+        self.inodes.kernel_size(InodeNo(attr.ino), |size| {
+            size.report(attr);
+            size.rights_state
+        })
+    }
+
+    fn open_file(&self, attr: &Attr) -> Option<Arc<OpenInode>> {
+        if attr.kind() == Kind::File { self.open.get(InodeNo(attr.ino)) } else { None }
+    }
+
+    /// Invalidates an inode's attributes after a change that the kernel does not know of.
+    pub fn invalidate_attr(&self, ino: InodeNo) {
+        if let (Some(kernel), Ok(node)) = (self.kernel.get(), self.inodes.node(ino)) {
+            self.inodes.attr_dropped(ino);
+            log_failure(kernel.invalidate_attr(node));
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! Fills: reads whose data stays in the kernel's pages.
+//!
+//! The kernel writes a mapped page back whole, and does not say when a program changes it. So while a file is
+//! open for reading and writing, its pages are filled only under the write lease. One kernel holds them at a
+//! time, and they move between machines as cache lines do between processors.
+
+use super::FileCache;
+use super::cached_writes::InflightGuard;
+use super::open_inodes::OpenInode;
+use crate::kernel_cache::inflight_io::{all_pages, page_size};
+use bytes::Bytes;
+use dfs_client::OpenFile;
+use dfs_client::leases::{LeasePin, Term};
+use dfs_proto::FsResult;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+/// How often a fill tries to get a read lease, and to lower the size, before it does without.
+const ATTEMPTS: usize = 4;
+/// How long a write lease that a fill had to wait for stays after the reply, so that the program gets to use
+/// the page. Only progress depends on it.
+const FIRST_USE: Duration = Duration::from_millis(2);
+/// How long a reader gets to apply the end of a file. An earlier invalidation would make it ignore that end.
+const APPLY_WAIT: Duration = Duration::from_millis(200);
+
+/// The lease under which one attempt reads.
+struct FillLease {
+    term: Option<Term>,
+    pin: Option<LeasePin>,
+}
+
+impl FileCache {
+    /// Reads a range for the kernel's pages, and calls `reply` with it. `id`: the request's.
+    pub async fn fill(
+        self: &Arc<Self>,
+        id: u64,
+        (open, file): (&Arc<OpenInode>, &OpenFile),
+        range: Range<u64>,
+        reply: impl FnOnce(FsResult<Bytes>),
+    ) {
+        let ino = open.ino;
+        let length = usize::try_from(range.end - range.start).unwrap_or(usize::MAX);
+        self.requests.begin_read(ino, id, range.clone());
+        let waiting = InflightGuard { cache: Arc::clone(self), ino, id };
+
+        self.inodes.reads_pages(ino);
+        if !open.has_pages() {
+            let _no_writes = open.fills.write().await;
+            open.has_pages.store(true, SeqCst);
+        }
+
+        for attempt in 0.. {
+            let is_patient = attempt < ATTEMPTS;
+            let lease = match self.lease_for_fill(open, attempt).await {
+                Ok(lease) => lease,
+                Err(error) => return reply(Err(error)),
+            };
+            self.prepare_size(open, range.end, is_patient).await;
+
+            // A first attempt delays no write while it waits for the data.
+            let early_gate = if attempt > 0 { Some(open.fills.read().await) } else { None };
+            self.requests.restart_read(ino, id);
+            let writes_before = open.buffered.load(SeqCst);
+            let read = self.client.read(file, range.start, length).await;
+            let gate = match early_gate {
+                Some(gate) => gate,
+                None => open.fills.read().await,
+            };
+            self.client.has_read(ino);
+            let Ok(bytes) = read else { return reply(read) };
+
+            let end = range.start + bytes.len() as u64;
+            let is_short = end < range.end;
+            if is_short && is_patient && self.must_lower_for_fill(open, range.end) {
+                continue;
+            }
+
+            let is_exclusive = || open.may_be_mapped_for_writing();
+            let is_valid = || {
+                open.buffered.load(SeqCst) == writes_before
+                    && self.lease_lasts(ino, lease.term)
+                    && (!is_exclusive() || self.client.has_write_lease(ino))
+            };
+            let stays = self.requests.end_read_if(ino, id, is_valid);
+            if !stays && (is_patient || is_exclusive()) {
+                continue;
+            }
+
+            drop(waiting);
+            open.may_have_pages_to(range.end);
+            if is_short {
+                self.inodes.kernel_size(ino, |size| size.may_fall_to(end));
+            }
+            reply(Ok(bytes));
+            drop(gate);
+
+            if !stays {
+                self.inodes.pages_dropped(ino);
+                self.invalidate_page_range(
+                    ino,
+                    &(range.start / page_size()..range.end.div_ceil(page_size())),
+                )
+                .await;
+            } else if is_short {
+                self.expire_padding(open);
+            }
+            if stays && is_exclusive() && lease.pin.is_some() {
+                tokio::time::sleep(FIRST_USE).await;
+            }
+            return;
+        }
+    }
+
+    async fn lease_for_fill(&self, open: &OpenInode, attempt: usize) -> FsResult<FillLease> {
+        let ino = open.ino;
+        let mut pin = None;
+        if open.may_be_mapped_for_writing() && !self.client.has_write_lease(ino) {
+            match Box::pin(self.client.pin_write_lease(ino)).await {
+                Ok(taken) => pin = Some(taken),
+                Err(error) if open.may_be_mapped_for_writing() => return Err(error),
+                // The writer has closed the file.
+                Err(_) => {}
+            }
+        }
+
+        let term = self.client.read_lease(ino).await;
+        if pin.is_none() && attempt > 0 {
+            // Or a busy writer could make each attempt fail.
+            pin = self.client.pin_lease(ino);
+        }
+        Ok(FillLease { term, pin })
+    }
+
+    /// Gives the kernel the file's size before it gets pages up to `end`. It pads a short fill with zeroes
+    /// up to its own size, and cuts a write-back there.
+    async fn prepare_size(self: &Arc<Self>, open: &Arc<OpenInode>, end: u64, may_lower: bool) {
+        if !self.inodes.kernel_size(open.ino, |size| size.may_be_smaller() || size.may_exceed(0)) {
+            return;
+        }
+        let Ok(attr) = Box::pin(self.client.getattr(open.ino)).await else { return };
+
+        if may_lower && self.must_lower_for_fill(open, end) {
+            Box::pin(self.store(open)).await;
+        }
+        if self.is_size_stale(open.ino) {
+            Box::pin(self.raise_size(open, &attr)).await;
+        }
+    }
+
+    /// Whether a fill up to `end` must wait for a helper to lower the kernel's size.
+    ///
+    /// A cached write that waits for the last page unlocks it before the mount has read the data
+    /// (`fuse_fill_write_pages` in fs/fuse/file.c). The helper would be next, and zero that data. Such a file
+    /// relies on the short reply and on [`FileCache::expire_padding`].
+    fn must_lower_for_fill(&self, open: &OpenInode, end: u64) -> bool {
+        let Some(size) = self.client.leased_size(open.ino) else { return false };
+        let may_zero_a_write = open.has_cached_writers()
+            && !size.is_multiple_of(page_size())
+            && self.inodes.kernel_size(open.ino, |known| known.may_be_larger());
+        size < end && self.must_lower_size(open, size) && !may_zero_a_write
+    }
+
+    /// Call after a short fill. If a cached write has made the kernel ignore that end, it has zeroes after it.
+    /// Without those pages, the next fill shows it the end again.
+    fn expire_padding(self: &Arc<Self>, open: &Arc<OpenInode>) {
+        let is_padded =
+            self.client.leased_size(open.ino).is_some_and(|size| self.must_lower_size(open, size));
+        // Each invalidation restarts the file's fills, so one serves them all.
+        if is_padded && !open.is_padding_expiring.swap(true, SeqCst) {
+            let cache = Arc::clone(self);
+            let open = Arc::clone(open);
+            self.runtime.spawn(async move {
+                tokio::time::sleep(APPLY_WAIT).await;
+                open.is_padding_expiring.store(false, SeqCst);
+
+                // A recall drops the pages too, and this invalidation could hide the next truncation.
+                let _pin = cache.client.pin_lease(open.ino);
+                if let Some(size) = cache.client.leased_size(open.ino) {
+                    cache.invalidate_page_range(open.ino, &(size / page_size()..all_pages().end)).await;
+                }
+            });
+        }
+    }
+}

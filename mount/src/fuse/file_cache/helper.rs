@@ -1,0 +1,203 @@
+//! Helper processes that make the kernel store a file's attributes. No notification lowers a size or sets a
+//! mode, and only a process of its own tells the mount when a reply has been applied.
+//!
+//! ```text
+//!   request   waits ······································ continues
+//!   writes    wait ················································ continue
+//!   helper      └── statx ── stores ── drops the pages after the end ── exits
+//!   witness                     └── statx: finds it stored ── exits
+//!   lease               pinned ···································· free
+//! ```
+//!
+//! The helper waits for pages that fills keep locked, and those fills wait for the size. So a second helper,
+//! the witness, runs if there are any.
+
+use super::FileCache;
+use super::open_inodes::OpenInode;
+use crate::kernel_cache::inflight_io::{all_pages, page_size};
+use crate::kernel_cache::node_ids::InodeHandle;
+use crate::kernel_cache::size::KernelSize;
+use crate::procfs::MountTable;
+use dfs_client::leases::{LeasePin, Term};
+use dfs_proto::InodeNo;
+use dfs_proto::v1::Attr;
+use futures::FutureExt;
+use futures::future::{BoxFuture, FusedFuture};
+use std::io;
+use std::path::Path;
+use std::pin::pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
+
+/// How long a helper may run, and how long it waits for writes in progress. Its caller may hold a lock that
+/// they need.
+const HELPER_WAIT: Duration = Duration::from_secs(10);
+const QUIET_WAIT: Duration = Duration::from_secs(1);
+/// How long writes wait for a helper that has stored the attributes. One of them may hold a page that it needs.
+const EXIT_WAIT: Duration = Duration::from_millis(500);
+const POLL: Duration = Duration::from_millis(2);
+
+/// Resolves paths of this mount in another process.
+pub trait PathResolver: Send + Sync {
+    /// Resolves a path that is relative to the mount point.
+    fn resolve<'a>(&'a self, path: &'a Path, timeout: Duration) -> BoxFuture<'a, io::Result<()>>;
+    /// Makes the kernel request an inode's attributes. A process that may not open handles uses the path.
+    fn stat<'a>(
+        &'a self,
+        handle: InodeHandle,
+        path: Option<&'a Path>,
+        timeout: Duration,
+    ) -> BoxFuture<'a, io::Result<()>>;
+    /// Whether a thread belongs to such a process.
+    fn owns(&self, thread: u32) -> bool;
+}
+
+/// The helper processes of a mount.
+pub struct Helpers {
+    pub resolver: OnceLock<Box<dyn PathResolver>>,
+    mounts: Arc<MountTable>,
+    /// For how many files they are storing attributes.
+    storing: AtomicUsize,
+}
+
+impl Helpers {
+    pub fn new(mounts: Arc<MountTable>) -> Self {
+        Self { resolver: OnceLock::new(), mounts, storing: AtomicUsize::new(0) }
+    }
+
+    pub fn owns(&self, thread: u32) -> bool {
+        self.resolver.get().is_some_and(|resolver| resolver.owns(thread))
+    }
+
+    /// No thread reads a helper's requests during a takeover's pause. That pause times out, and the next one
+    /// waits for the helpers.
+    pub fn are_storing(&self) -> bool {
+        self.storing.load(Ordering::Relaxed) > 0
+    }
+}
+
+/// What a file's helper has been told.
+#[derive(Default)]
+pub enum HelperAnswer {
+    #[default]
+    NoHelper,
+    Awaited,
+    /// Its first reply. The pin keeps other clients from extending the file until the helper has exited.
+    Given {
+        attr: Box<Attr>,
+        term: Option<Term>,
+        _pin: Option<LeasePin>,
+    },
+}
+
+impl FileCache {
+    /// Returns when the kernel has stored the file's current attributes, or the helper has failed.
+    pub(super) async fn store(self: &Arc<Self>, open: &Arc<OpenInode>) {
+        let cache = Arc::clone(self);
+        let open = Arc::clone(open);
+        let (stored, is_stored) = oneshot::channel();
+
+        // It outlasts the request, which can be interrupted.
+        self.runtime.spawn(async move {
+            cache.helpers.storing.fetch_add(1, Ordering::Relaxed);
+            cache.store_once(&open, stored).await;
+            cache.helpers.storing.fetch_sub(1, Ordering::Relaxed);
+        });
+        let _dropped = is_stored.await;
+    }
+
+    /// Drops `stored` as soon as the waiting request may continue.
+    async fn store_once(self: &Arc<Self>, open: &Arc<OpenInode>, stored: oneshot::Sender<()>) {
+        let ino = open.ino;
+        let storing = open.storing.lock().await;
+        let Ok(attr) = self.client.getattr(ino).await else { return };
+        if !self.may_lack(open, &attr) {
+            return;
+        }
+
+        let _quiet = timeout(QUIET_WAIT, open.quiet.write()).await;
+        *open.helper_answer.lock() = HelperAnswer::Awaited;
+        let mut helper = pin!(self.run_helper(&attr).fuse());
+        let mut witness = pin!(self.run_witness(open, &attr).fuse());
+        let is_stored = tokio::select! {
+            is_stored = &mut helper => is_stored,
+            true = &mut witness => true,
+        };
+
+        let answer = std::mem::take(&mut *open.helper_answer.lock());
+        self.record_outcome(ino, &answer, is_stored);
+        drop(storing);
+        drop(stored);
+
+        if !helper.is_terminated() {
+            let _in_time = timeout(EXIT_WAIT, helper).await;
+        }
+
+        // The helper may have zeroed what a cached write or another client has put after the end.
+        let is_leased = matches!(answer, HelperAnswer::Given { term, .. } if self.lease_lasts(ino, term));
+        if open.has_pages() && (open.has_cached_writers() || !is_leased) {
+            self.invalidate_page_range(ino, &(attr.size / page_size()..all_pages().end)).await;
+        }
+    }
+
+    fn record_outcome(&self, ino: InodeNo, answer: &HelperAnswer, is_stored: bool) {
+        match answer {
+            HelperAnswer::Given { attr, term, .. } if is_stored => {
+                let is_unchanged =
+                    self.lease_lasts(ino, *term) && self.client.leased_size(ino) == Some(attr.size);
+                self.inodes.kernel_size(ino, |size| size.stored(attr, is_unchanged));
+                if !self.lease_lasts(ino, *term) {
+                    self.inodes.kernel_size(ino, KernelSize::mark_stale);
+                }
+            }
+            _ => self.inodes.kernel_size(ino, KernelSize::not_stored),
+        }
+    }
+
+    async fn run_witness(&self, open: &OpenInode, attr: &Attr) -> bool {
+        let is_answered = || matches!(*open.helper_answer.lock(), HelperAnswer::Given { .. });
+        while !(is_answered() && self.requests.has_any(open.ino)) {
+            sleep(POLL).await;
+        }
+        self.run_helper(attr).await
+    }
+
+    /// Has a process request the attributes until the kernel has stored them. False: it has failed.
+    async fn run_helper(&self, attr: &Attr) -> bool {
+        let ino = InodeNo(attr.ino);
+        let Ok(node) = self.inodes.node(ino) else { return false };
+        let Some((resolver, device)) = self.helpers.resolver.get().zip(self.helpers.mounts.device()) else {
+            return false;
+        };
+        let handle = InodeHandle { device, node: node.0, generation: self.inodes.ids.generation(attr) };
+        let path = self.inodes.aliases.path(self.inodes.root(), ino);
+
+        match resolver.stat(handle, path.as_deref(), HELPER_WAIT).await {
+            Ok(()) => return true,
+            Err(error) if error.kind() == io::ErrorKind::TimedOut => {
+                tracing::warn!(%ino, "the refresh of the kernel's attributes timed out");
+            }
+            Err(error) => tracing::debug!(%ino, %error, "cannot refresh the kernel's attributes"),
+        }
+        false
+    }
+
+    /// Call before any thread receives a file's attributes.
+    pub(super) fn record_helper_answer(&self, thread: u32, attr: &Attr) {
+        let ino = InodeNo(attr.ino);
+        if !self.helpers.are_storing() {
+            return;
+        }
+        let Some(open) = self.open.get(ino) else { return };
+
+        let mut answer = open.helper_answer.lock();
+        if matches!(*answer, HelperAnswer::Awaited) && self.helpers.owns(thread) {
+            let pin = self.client.pin_lease(ino);
+            *answer =
+                HelperAnswer::Given { attr: Box::new(*attr), term: self.client.lease_term(ino), _pin: pin };
+        }
+    }
+}

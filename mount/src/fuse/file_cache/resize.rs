@@ -1,0 +1,73 @@
+//! Truncation and allocation on this mount.
+//!
+//! After the reply, the calling thread zeroes the part of a page between the old and the new end, and first
+//! waits for any fill of that page. Another client may have written there by then, and a mapping would store
+//! the zeroes. So a file that may be mapped for writing never shows that thread an end within a page.
+
+use super::FileCache;
+use super::open_inodes::OpenInode;
+use crate::kernel_cache::inflight_io::page_size;
+use crate::kernel_cache::size::KernelSize;
+use dfs_proto::limits::FILE_SIZE_MAX;
+use dfs_proto::v1::Attr;
+use dfs_proto::{FsResult, InodeNo};
+use std::sync::Arc;
+
+impl FileCache {
+    /// Runs a thread's request that sets the size, after which the kernel stores it unconditionally.
+    pub async fn truncate<T>(
+        &self,
+        ino: InodeNo,
+        thread: u32,
+        size: u64,
+        truncation: impl Future<Output = FsResult<T>>,
+    ) -> FsResult<T> {
+        self.wait_for_helper(ino).await;
+        self.inodes.kernel_size(ino, |known| known.begin_truncation(thread, size));
+
+        let result = truncation.await;
+        if result.is_err() {
+            self.inodes.kernel_size(ino, KernelSize::truncation_failed);
+        }
+        result
+    }
+
+    /// Call before a change that can extend a file. A helper could drop the new pages.
+    pub async fn wait_for_helper(&self, ino: InodeNo) {
+        if self.helpers.are_storing()
+            && let Some(open) = self.open.get(ino)
+        {
+            drop(open.quiet.read().await);
+        }
+    }
+
+    /// The attributes for the reply to a truncation. The kernel sees a mapped file shrink to a whole number of
+    /// pages, so it drops them all. A helper gives it the exact size before anything depends on that.
+    pub async fn truncation_reply(self: &Arc<Self>, attr: Attr) -> Attr {
+        let ino = InodeNo(attr.ino);
+        // Beside cached writes, no fill waits for a helper.
+        let is_mapped = self.mapped_for_writing(ino).is_some_and(|open| !open.has_cached_writers());
+        let size = attr.size.next_multiple_of(page_size());
+        if !is_mapped || size >= FILE_SIZE_MAX {
+            return attr;
+        }
+
+        self.notify_size(ino, size + 1).await;
+        self.inodes.kernel_size(ino, |known| known.truncated_to(size));
+        if size != attr.size {
+            self.inodes.kernel_size(ino, KernelSize::mark_stale);
+        }
+        Attr { size, ..attr }
+    }
+
+    /// Call before the reply to an allocation that may have extended the file to `end`.
+    pub async fn allocated(self: &Arc<Self>, ino: InodeNo, end: u64) {
+        if self.mapped_for_writing(ino).is_some() {
+            self.notify_size(ino, end).await;
+        }
+    }
+
+    pub(super) fn mapped_for_writing(&self, ino: InodeNo) -> Option<Arc<OpenInode>> {
+        self.open.get(ino).filter(|open| open.has_pages() && open.may_be_mapped_for_writing())
+    }
+}
