@@ -36,6 +36,8 @@ pub struct KernelSize {
     truncation: Option<Truncation>,
     /// The mode, owner and group that were reported last.
     rights: Option<[u32; 3]>,
+    /// Another client may have changed them since a helper has stored them.
+    may_have_other_rights: bool,
     pub rights_state: RightsState,
 }
 
@@ -49,6 +51,7 @@ impl Default for KernelSize {
             may_be_larger: false,
             truncation: None,
             rights: None,
+            may_have_other_rights: false,
             rights_state: RightsState::Stored,
         }
     }
@@ -67,6 +70,7 @@ impl KernelSize {
             largest,
             may_be_smaller: true,
             may_be_larger: true,
+            may_have_other_rights: true,
             rights_state: RightsState::Inherited,
             ..Self::default()
         }
@@ -89,7 +93,7 @@ impl KernelSize {
     pub fn report(&mut self, attr: &Attr) {
         let rights = rights_of(attr);
         let differ = self.rights.replace(rights).is_some_and(|before| before != rights);
-        if differ && self.may_be_smaller {
+        if differ && self.may_have_other_rights {
             self.rights_state = RightsState::New;
         }
 
@@ -112,6 +116,7 @@ impl KernelSize {
     pub fn mark_stale(&mut self) {
         self.may_be_smaller = true;
         self.may_be_larger = true;
+        self.may_have_other_rights = true;
     }
 
     /// A thread begins to truncate the file.
@@ -159,6 +164,7 @@ impl KernelSize {
             self.rights_state = RightsState::Stored;
         }
         if is_leased {
+            self.may_have_other_rights = false;
             self.may_be_larger = false;
             self.largest = attr.size;
         }
@@ -280,6 +286,7 @@ mod tests {
         size.report(&with_mode(0o644));
         assert_eq!(size.rights_state, RightsState::Stored);
 
+        size.raised(0, true);
         size.report(&with_mode(0o600));
         size.report(&with_mode(0o600));
         assert_eq!(size.rights_state, RightsState::New);

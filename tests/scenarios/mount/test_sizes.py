@@ -20,10 +20,13 @@ ROUNDS = size(400, 60)
 # Between two rounds of the writer. Its time slice then ends, so that the lease changes hands often.
 PAUSE = 0.004
 LONGEST = 30000
-WRAPPERS = {
-    "root": [],
+# As before Linux 6.6.
+CACHED = "noatime,cache=kernel"
+READERS = {
+    "root": {},
+    "cached": {"options": CACHED},
     # Its helper must use a path.
-    "confined": ["setpriv", "--bounding-set=-dac_read_search"],
+    "confined": {"options": CACHED, "wrapper": ["setpriv", "--bounding-set=-dac_read_search"]},
 }
 
 
@@ -34,9 +37,9 @@ def cluster(module_sandbox):
     return cluster
 
 
-@pytest.fixture(scope="module", params=WRAPPERS)
+@pytest.fixture(scope="module", params=READERS)
 def reader(cluster, request):
-    return cluster.mount(request.param, wrapper=WRAPPERS[request.param])
+    return cluster.mount(request.param, **READERS[request.param])
 
 
 @pytest.fixture
@@ -154,7 +157,7 @@ def test_a_read_of_a_truncated_file_does_not_zero_a_local_write(reader, written,
 
 
 def test_a_local_write_does_not_hide_a_truncation_for_good(cluster, written):
-    top = cluster.mount("remote", settings={"local_reads": False})
+    top = cluster.mount("remote", options=CACHED, settings={"local_reads": False})
     end = LONGEST - 100
     calls.write_synced(written, b"y" * LONGEST)
 
@@ -180,8 +183,7 @@ def test_a_local_write_does_not_hide_a_truncation_for_good(cluster, written):
 
 
 def test_a_rotation_elsewhere_stalls_no_appender_and_no_follower(cluster, written):
-    """An append makes the mount kill its helper, whose request is then answered beside the next one's."""
-    path = cluster.mount("follower") / written.name
+    path = cluster.mount("follower", options=CACHED) / written.name
     tail = subprocess.Popen(["tail", "-s", "0.01", "-f", path], stdout=subprocess.DEVNULL, stderr=subprocess.PIPE)
     done = threading.Event()
 
@@ -203,7 +205,7 @@ def test_a_rotation_elsewhere_stalls_no_appender_and_no_follower(cluster, writte
 
     appends.result()
     assert b"file truncated" in tail.communicate(timeout=60)[1]
-    assert "size timed out" not in cluster.log("follower")
+    assert "attributes timed out" not in cluster.log("follower")
 
 
 @pytest.mark.parametrize("call", ["truncate", "open"])
@@ -246,12 +248,13 @@ def test_emptying_a_log_beside_its_appender_stores_no_zeroes(reader, written):
         repeat_beside(empty, lambda: log.write(b"y" * 36))
 
 
-def test_takeovers_show_no_zeroes(cluster, written):
-    top = cluster.mount("replaced")
+@pytest.mark.parametrize("cache", ["exact", "kernel"])
+def test_takeovers_show_no_zeroes(cluster, written, cache):
+    top = cluster.mount(cache, options=f"noatime,cache={cache}")
 
     def take_over():
         for _ in range(size(40, 8)):
-            cluster.take_over("replaced")
+            cluster.take_over(cache)
 
     def rewrite():
         written.write_bytes(b"y" * random.randrange(1, LONGEST))
@@ -287,7 +290,7 @@ def mount_with_slow_helpers(cluster, delay):
     trace = cluster.home / f"helper-{delay}.trace"
     inject = ["--trace=open_by_handle_at", f"--inject=open_by_handle_at:delay_enter={delay}"]
     wrapper = ["strace", "-Df", "--seccomp-bpf", "-o", trace, *inject]
-    return cluster.mount(f"slow-{delay}", wrapper=wrapper), trace
+    return cluster.mount(f"slow-{delay}", options=CACHED, wrapper=wrapper), trace
 
 
 @pytest.mark.needs("strace")
@@ -314,8 +317,8 @@ def slow_reader(cluster):
 
 @pytest.mark.needs("strace")
 @pytest.mark.parametrize("call", ["read", "read of a part", "seek"])
-def test_a_slow_helper_keeps_the_lease_from_a_busy_writer(slow_reader, written, call):
-    """The helper needs longer than an ordinary pin defers the writer's recall."""
+def test_a_slow_helper_succeeds_beside_a_busy_writer(slow_reader, written, call):
+    """The helper needs longer than a pin defers the writer's recall."""
     reader, trace = slow_reader
     earlier_helpers = trace.read_text().count("open_by_handle_at(")
     written.write_bytes(b"y" * LONGEST)

@@ -39,8 +39,9 @@ impl MountState {
         }
         if file.open.flags.write {
             let respond = |flushed: DataResult<()>| {
-                if let Err(error) = &flushed {
-                    self.record_close_error(ino, error);
+                match &flushed {
+                    Ok(()) => self.crash.closed(ino),
+                    Err(error) => self.record_close_error(ino, error),
                 }
                 file.open
                     .errors()
