@@ -242,6 +242,7 @@ impl SessionState {
                     self.async_meta.tracker.ended(place);
                     self.finish_entry(&pending);
                     self.async_meta.undo(&pending.request, &error, outcome);
+                    self.spare_bystanders(&pending);
                 }
             }
             committed => {

@@ -4,7 +4,7 @@
 //! locks of its ancestors in its process group, and on those whose descriptor it has inherited. So the commands
 //! of a script rely on the script's locks, but the script does not rely on those of its commands.
 
-use super::FOREIGN;
+use super::{FOREIGN, is_thread_of};
 use crate::fuse::caller::Caller;
 use crate::fuse::ops::files::{File, WriteTo};
 use crate::fuse::state::MountState;
@@ -40,13 +40,37 @@ fn program(lineage: Vec<Process>, inherited: Vec<InodeNo>) -> Arc<Program> {
     Arc::new(Program { lineage, inherited, has_ended: procfs::has_ended })
 }
 
-/// Whether a process may have inherited the descriptor of a lock. `lineage`: its ancestors in its group.
-fn may_have_inherited(holding: &Holding, lineage: &[Process], further: &[Process]) -> bool {
-    let has_holder =
-        |all: &[Process]| all.iter().any(|one| holding.processes.iter().any(|held| held.is(one)));
-    // A daemon is no descendant of the process that took its lock and ended.
-    let is_orphaned = holding.is_lost && holding.processes.is_empty();
-    !has_holder(lineage) && (is_orphaned || has_holder(further))
+/// What the ancestry of a process says about its descriptors of a locked file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kinship {
+    /// They do not matter: it is a holder anyway, or a stranger to a lock that is not lost.
+    Irrelevant,
+    /// One that it has not opened itself comes from a holder.
+    Related,
+    /// It may be a daemon that a holder has started.
+    Unknown,
+}
+
+/// `lineage`: a process and its ancestors in its group. `further`: its other ancestors.
+fn kinship(holding: &Holding, lineage: &[Process], further: &[Process]) -> Kinship {
+    let is_holder = |process: &Process| holding.processes.iter().any(|holder| holder.is(process));
+    // A holder may have changed its group since.
+    let is_related = |process: &Process| {
+        let is_in_group = |holder: &Process| holding.is_lost && holder.group == process.group;
+        holding.processes.iter().any(|holder| holder.id == process.id || is_in_group(holder))
+    };
+
+    if lineage.iter().any(is_holder) {
+        Kinship::Irrelevant
+    } else if lineage.iter().chain(further).any(is_related) {
+        Kinship::Related
+    } else if !holding.is_lost {
+        Kinship::Irrelevant
+    } else if holding.processes.is_empty() {
+        Kinship::Related
+    } else {
+        Kinship::Unknown
+    }
 }
 
 impl MountState {
@@ -142,39 +166,38 @@ impl MountState {
         }
 
         let further: Vec<Process> = ancestry.map(|ancestor| ancestor.process).collect();
-        let mut inherited = BTreeSet::new();
-        for holding in &holdings {
-            if let LockKey::File { ino, owner } = holding.lock
-                && may_have_inherited(holding, &lineage, &further)
-                && self.has_descriptor(caller.thread, ino)
-                && !self.has_other_descriptor(ino, owner, lineage.iter().chain(&further), holding)
-            {
-                inherited.insert(ino);
-            }
-        }
+        let inherited = |holding: &Holding| self.inherited_file(caller.thread, holding, &lineage, &further);
+        let inherited: BTreeSet<InodeNo> = holdings.iter().filter_map(inherited).collect();
         Some(program(lineage, inherited.into_iter().collect()))
     }
 
-    fn has_descriptor(&self, thread: u32, ino: InodeNo) -> bool {
-        let Ok(node) = self.inodes.node(ino) else { return false };
-        procfs::opened_through(thread, node.0, &self.mounts.seen_by(thread)).next().is_some()
-    }
-
-    /// Whether one of these processes has opened a file for itself, and not as a holder of that owner's locks.
-    fn has_other_descriptor<'p>(
+    /// The file of a lock, if a thread has inherited its descriptor. `/proc` shows only that it has some
+    /// descriptor of that file, so the file's other handles must be ruled out.
+    fn inherited_file(
         &self,
-        ino: InodeNo,
-        owner: u64,
-        processes: impl Iterator<Item = &'p Process>,
+        thread: u32,
         holding: &Holding,
-    ) -> bool {
-        let is_holder = |process: &&Process| holding.processes.iter().any(|holder| holder.is(process));
-        let others: Vec<&Process> = processes.take_while(|process| !is_holder(process)).collect();
-        self.files.any(|file| {
-            file.open.ino == ino
-                && !file.lockers.save().contains(&owner)
-                && others.iter().any(|process| super::is_thread_of(file.opener, process.id))
-        })
+        lineage: &[Process],
+        further: &[Process],
+    ) -> Option<InodeNo> {
+        let LockKey::File { ino, owner } = holding.lock else { return None };
+        let kinship = kinship(holding, lineage, further);
+        if kinship == Kinship::Irrelevant {
+            return None;
+        }
+
+        let is_holder = |process: &Process| holding.processes.iter().any(|holder| holder.id == process.id);
+        let may_be_its_own = |file: &File| {
+            let mut below_holder = lineage.iter().chain(further).take_while(|process| !is_holder(process));
+            kinship == Kinship::Unknown || below_holder.any(|process| is_thread_of(file.opener, process.id))
+        };
+        let is_other_handle = |file: &File| file.open.ino == ino && !file.lockers.save().contains(&owner);
+        if self.files.any(|file| is_other_handle(file) && may_be_its_own(file)) {
+            return None;
+        }
+
+        let node = self.inodes.node(ino).ok()?;
+        procfs::opened_through(thread, node.0, &self.mounts.seen_by(thread)).next().map(|_| ino)
     }
 }
 
@@ -182,20 +205,26 @@ impl MountState {
 mod tests {
     use super::*;
 
-    fn processes(ids: &[u32]) -> Vec<Process> {
-        ids.iter().map(|id| Process { id: *id, ..Process::default() }).collect()
+    fn processes(all: &[(u32, u32)]) -> Vec<Process> {
+        all.iter().map(|&(id, group)| Process { id, group, ..Process::default() }).collect()
     }
 
     #[test]
-    fn descriptors_are_inspected_only_where_the_lineage_does_not_tell() {
-        let may = |holders: &[u32], is_lost| {
+    fn descriptors_matter_only_where_the_lineage_does_not_tell() {
+        let of = |holders: &[(u32, u32)], is_lost| {
             let lock = LockKey::File { ino: InodeNo(7), owner: 1 };
             let holding = Holding { lock, processes: processes(holders), is_lost };
-            may_have_inherited(&holding, &processes(&[30, 20]), &processes(&[10, 1]))
+            kinship(&holding, &processes(&[(30, 20), (20, 20)]), &processes(&[(10, 10), (1, 1)]))
         };
-        assert!(may(&[10], false), "a holder has started it in another process group");
-        assert!(!may(&[20, 10], true), "it is stopped anyway");
-        assert!(!may(&[99], true), "a holder lives, and is no ancestor");
-        assert_eq!([may(&[], false), may(&[], true)], [false, true]);
+        assert_eq!(of(&[(20, 20)], true), Kinship::Irrelevant, "it is stopped anyway");
+        assert_eq!(of(&[(99, 99)], false), Kinship::Irrelevant);
+        assert_eq!(of(&[(10, 10)], false), Kinship::Related, "a holder has started it in another group");
+        assert_eq!(
+            of(&[(30, 10)], false),
+            Kinship::Related,
+            "it has left the group in which it took the lock"
+        );
+        assert_eq!(of(&[(25, 20)], true), Kinship::Related, "its parent may have ended");
+        assert_eq!([of(&[], true), of(&[(99, 99)], true)], [Kinship::Related, Kinship::Unknown]);
     }
 }
