@@ -6,6 +6,7 @@ import signal
 import socket
 
 from harness.basics import PATIENCE, ROOT, run
+from harness.calls import can_lock
 from harness.loopback import Cluster
 
 
@@ -87,6 +88,14 @@ class Exporter:
 
     def take_over(self):
         self.cluster.take_over("exported")
+
+    def take_lock_away(self, name):
+        """Stops the exported mount until the other one has had a lock on a file."""
+        mount = self.cluster.processes["exported"]
+        self.cluster.freeze("exported")
+        self.cluster.wait_for("the lock is free", lambda: can_lock(self.other / name, "fcntl"))
+        mount.send_signal(signal.SIGCONT)
+        self.cluster.wait_logged("exported", "a lock was lost")
 
     def crash_mount(self):
         old = self.cluster.processes.pop("exported")

@@ -14,7 +14,7 @@ USER = 1000
 GROUP = 2000
 NOENT, IO, ACCESS, STALE, DENIED = 2, 5, 13, 70, 10010
 CLOSE, GETATTR, GETFH, LOCK, LOCKU, LOOKUP, OPEN, OPEN_CONFIRM = 4, 9, 10, 12, 14, 15, 18, 20
-PUTFH, PUTROOTFH, READ, SETCLIENTID, SETCLIENTID_CONFIRM, WRITE = 22, 24, 25, 35, 36, 38
+PUTFH, PUTROOTFH, READ, REMOVE, SETCLIENTID, SETCLIENTID_CONFIRM, WRITE = 22, 24, 25, 28, 35, 36, 38
 UNSTABLE, FILE_SYNC = 0, 2
 WRITE_LOCK = 2
 READ_AND_WRITE = 3
@@ -114,6 +114,9 @@ class Handle:
 
     def read(self):
         return first_opaque(self.call(READ, self.state, longs(0), words(4096))[4:])
+
+    def remove(self, name):
+        self.call(REMOVE, opaque(name.encode()))
 
     def write(self, data, offset=0):
         """Asks for no sync. Returns how stable the server says that the data is."""

@@ -1,5 +1,6 @@
 """Samba, smbclient, and an SMB 2.1 client ([MS-SMB2]) for open files and locks, which smbclient lacks."""
 
+import copy
 import itertools
 import os
 import re
@@ -72,12 +73,20 @@ class OpenFile:
         self.session = 0
         self.tree = 0
         self.connect()
+        self.open(name)
 
+    def open(self, name):
         path = name.encode("utf-16le")
         how = struct.pack("<HxB20xI4xII4x", 57, BATCH_OPLOCK, READ_AND_WRITE, SHARE_ALL, OPEN_EXISTING)
         reply = self.call(CREATE, how + struct.pack("<HH8x", HEADER.size + 56, len(path)) + path)
         self.has_oplock = reply[2] != 0
         self.id = reply[64:80]
+
+    def open_beside(self, name):
+        """Another file in the same session."""
+        other = copy.copy(self)
+        other.open(name)
+        return other
 
     def connect(self):
         self.call(NEGOTIATE, struct.pack("<HHH6x16s8xH", 36, 1, 1, os.urandom(16), 0x210))

@@ -116,6 +116,24 @@ def test_a_crash_of_the_mount_fails_a_locked_file_until_it_is_opened_again(ganes
     again.write(b"opened")
 
 
+@pytest.mark.parametrize("cause", ["outage", "crash"])
+def test_one_clients_lost_lock_stops_no_other_client(ganesha, cause):
+    for name in ("locked", "written", "removed"):
+        ganesha.put(name, b"")
+    locked = OpenFile("locked")
+    locked.lock(0, 10)
+
+    if cause == "outage":
+        ganesha.take_lock_away("locked")
+    else:
+        ganesha.crash_mount()
+
+    assert status_of(locked.write, b"unsafe") == nfs.IO
+    OpenFile("written").write(b"fine")
+    Handle("").remove("removed")
+    assert {path.name: path.read_bytes() for path in ganesha.other.iterdir()} == {"locked": b"", "written": b"fine"}
+
+
 def test_nothing_is_exported_without_the_mount(ganesha):
     ganesha.put("file", b"")
     top = Handle("")

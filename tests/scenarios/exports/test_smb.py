@@ -80,6 +80,25 @@ def test_a_restart_ends_connections_and_locks_but_keeps_data(samba, event):
     assert samba.get("file") == b"unsynced"
 
 
+def test_a_lost_lock_stops_only_its_client_until_that_closes_the_file(samba):
+    for name in ("lock", "guarded", "plain"):
+        samba.put(name, b"old")
+    held = samba.open("lock")
+    held.lock(0, 10)
+    guarded = held.open_beside("guarded")
+    samba.take_lock_away("lock")
+
+    with pytest.raises(SmbError):
+        guarded.write(b"bad")
+    samba.open("plain").write(b"new")
+    assert [(samba.other / name).read_bytes() for name in ("guarded", "plain")] == [b"old", b"new"]
+
+    with contextlib.suppress(SmbError):
+        held.close()
+    guarded.write(b"new")
+    assert (samba.other / "guarded").read_bytes() == b"new"
+
+
 def test_a_crash_of_the_mount_fails_only_the_client_that_lost_a_lock(samba):
     samba.put("locked", b"old")
     samba.put("plain", b"")
