@@ -57,9 +57,11 @@ def test_a_lock_file_guards_other_files(cluster, took_over):
     log = bystander(create, "flock/log")
     if took_over:
         mount.take_over()
-        for holder, _, data in holders.values():
-            holder(os.pwrite, data, OLD, 0)
-        bystander(os.pwrite, log, b"early", 0)
+
+    # After these, a write needs no request.
+    for actor, fd in [(bystander, log), *((holder, data) for holder, _, data in holders.values())]:
+        actor(os.pwrite, fd, b"o", 0)
+        actor(os.fsync, fd)
 
     with cut(mount):
         # Nobody else writes this range, so only the lost lock keeps it out of the file.
