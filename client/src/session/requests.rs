@@ -506,7 +506,7 @@ impl SessionState {
         }
 
         let result = &response.result;
-        self.record_for_claims(&pending, result);
+        self.record_for_bids(&pending, result);
         match result {
             Err(error) if pending.pending_op.is_some() => {
                 self.async_meta.undo(&pending.request, error, outcome);

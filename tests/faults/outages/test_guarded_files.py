@@ -116,7 +116,7 @@ def test_a_lock_file_guards_a_mapped_file(cluster):
 SCRIPT = """
 guarded() {
     touch "$SIGNALS/$1"
-    until [ -e "$SIGNALS/go" ]; do sleep 0.2; done
+    until [ -e "$SIGNALS/${2:-go}" ]; do sleep 0.2; done
     echo stale >"$1.data" || echo stale | tee "$1.new" || rm "$1.data" || echo "$1 is stopped" >&3
 }
 export -f guarded
@@ -127,6 +127,7 @@ flock --close closed bash -c 'guarded closed' &
 flock timeout timeout 170 bash -c 'guarded timeout' &
 (flock 9; guarded subshell) 9>subshell &
 (flock 9; setsid --fork bash -c 'guarded daemon') 9>daemon
+(flock 9; setsid --fork bash -c 'guarded waiting cut') 9>waiting
 
 read -r
 echo fine >by-the-script && cp by-the-script by-a-command && echo "the script goes on" >&3
@@ -140,23 +141,27 @@ def test_only_the_commands_under_a_lock_are_stopped(cluster):
     cluster.start()
     mount = cluster.mount()
     other = cluster.mount().actor()
-    names = ["command", "closed", "timeout", "subshell", "daemon"]
+    names = ["command", "closed", "timeout", "subshell", "daemon", "waiting"]
     for name in names:
         other(write_file, f"{name}.data", b"kept\n")
 
     signals = cluster.work / "signals"
     signals.mkdir()
-    cluster.cleanup.callback((signals / "go").touch)
+    for signal in ("cut", "go"):
+        cluster.cleanup.callback((signals / signal).touch)
     command = ["timeout", "-s", "KILL", "180", "env", f"SIGNALS={signals}", "bash", "-c", SCRIPT]
     with subprocess.Popen(command, cwd=mount.path, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as script:
         wait_for("all have their locks", lambda: len(os.listdir(signals)) == len(names))
         with cut(mount):
+            # This one's call waits while the lock is lost.
+            time.sleep(2)
+            (signals / "cut").touch()
             wait_for("the locks are free", lambda: all(other(can_lock, name, "flock") for name in names))
         mount.wait_reconnected()
         lines = script.communicate("\n")[0].splitlines()
 
     assert set(lines) == {"the script goes on", "the next holder goes on", *(f"{name} is stopped" for name in names)}
-    assert [other(read_file, f"{name}.data") for name in names] == [b"again\n"] + [b"kept\n"] * 4
+    assert [other(read_file, f"{name}.data") for name in names] == [b"again\n"] + [b"kept\n"] * 5
 
 
 @contextlib.contextmanager

@@ -65,7 +65,7 @@ pub enum Purpose {
     /// It changes a file or a name.
     Change,
     /// It adds a name that must not exist, which a program may use as a lock.
-    Claim,
+    Bid,
     /// It asks for an flock or an fcntl lock.
     Lock,
     /// Its program has lost a lock that this client does not know of, so it must change nothing.
@@ -79,7 +79,7 @@ pub struct Call {
     pub(super) purpose: Purpose,
     /// Calls are numbered in the order of their arrival.
     pub(super) number: u64,
-    /// For a claim: the turnover of its directory before it (`names.rs`).
+    /// For a bid: the turnover of its directory before it (`names.rs`).
     pub(super) turnover: OnceLock<u64>,
     /// Counts the calls that stand for a lock.
     pub(super) _lock: Option<Arc<()>>,

@@ -26,7 +26,7 @@ pub(crate) struct Fences {
     files: Mutex<Files>,
     /// The programs that a loss stops, whichever file they change.
     pub holders: Holders,
-    /// There is a loss to report, a deferred unlock, or a claim to decide.
+    /// There is a loss to report, a deferred unlock, or a bid to decide.
     pub attention: Notify,
 }
 

@@ -45,6 +45,8 @@ pub struct Holding {
     pub lock: LockKey,
     pub processes: Vec<Process>,
     pub is_lost: bool,
+    /// Those processes have all ended, so the lock belongs to others that have inherited its descriptor.
+    pub is_orphaned: bool,
 }
 
 /// The calls that are made under a lock.
@@ -77,10 +79,6 @@ impl Section {
     fn is_of_any_name(&self) -> bool {
         matches!(self.lock, LockKey::Name { .. })
     }
-
-    fn holding(&self, is_lost: bool) -> Holding {
-        Holding { lock: self.lock.clone(), processes: self.processes.clone(), is_lost }
-    }
 }
 
 /// A lock that has not been given up.
@@ -91,12 +89,18 @@ struct Held {
     call: Arc<Call>,
     /// Once it is lost: the first call that was refused on its arrival.
     told: Option<u64>,
+    is_orphaned: bool,
 }
 
 impl Held {
     fn new(lock: LockKey, call: &Arc<Call>, processes: Vec<Process>) -> Self {
         let section = Section { lock, processes, since: call.number, until: OPEN };
-        Self { section, call: Arc::clone(call), told: None }
+        Self { section, call: Arc::clone(call), told: None, is_orphaned: false }
+    }
+
+    fn holding(&self, is_lost: bool) -> Holding {
+        let Section { lock, processes, .. } = self.section.clone();
+        Holding { is_orphaned: self.is_orphaned || processes.is_empty(), lock, processes, is_lost }
     }
 }
 
@@ -131,7 +135,7 @@ pub(crate) struct Holders {
     next_call: AtomicU64,
     /// No call from this number on is stopped, so a check needs no lock while nothing is lost.
     stopped_until: AtomicU64,
-    /// It rises whenever a loss begins or ends.
+    /// It rises whenever a loss begins or ends, or a lock is orphaned.
     generation: AtomicU64,
     /// Each call that stands for a lock has a reference.
     locks: Arc<()>,
@@ -144,7 +148,7 @@ fn is_running(call: &Arc<Call>) -> bool {
 }
 
 impl Holders {
-    /// Whether any program has a lock, a claim that is not answered, or a loss. If not, no change needs a call.
+    /// Whether any program has a lock, a bid that is not answered, or a loss. If not, no change needs a call.
     pub fn has_any(&self) -> bool {
         Arc::strong_count(&self.locks) > 1
     }
@@ -158,7 +162,7 @@ impl Holders {
     }
 
     pub fn begin(&self, program: Arc<Program>, purpose: Purpose) -> Arc<Call> {
-        let stands_for_lock = matches!(purpose, Purpose::Claim | Purpose::Lock);
+        let stands_for_lock = matches!(purpose, Purpose::Bid | Purpose::Lock);
         let call = Call {
             program,
             purpose,
@@ -253,6 +257,7 @@ impl Holders {
         let first = || Held::new(LockKey::File { ino, owner }, call, Vec::new());
         let held = tables.held.entry((ino, owner)).or_insert_with(first);
         held.call = Arc::clone(call);
+        held.is_orphaned = false;
 
         let processes = &mut held.section.processes;
         for process in call.program.lineage.first().into_iter().chain(&opener) {
@@ -271,12 +276,32 @@ impl Holders {
             .retain(|(ino, owner), held| is_running(&held.call) || has_locks(*ino, *owner));
     }
 
+    /// Finds the held locks whose processes have all ended.
+    pub fn find_orphans(&self) {
+        let check_of = |(key, held): (&(InodeNo, u64), &Held)| {
+            (*key, held.call.program.has_ended, held.section.processes.clone())
+        };
+        let checks: Vec<_> =
+            self.tables.lock().held.iter().filter(|(_, held)| !held.is_orphaned).map(check_of).collect();
+
+        // One process may have thousands of locks.
+        let mut known = BTreeMap::new();
+        for (key, has_ended, processes) in checks {
+            let is_orphaned =
+                processes.iter().all(|one| *known.entry(one.id).or_insert_with(|| has_ended(one)));
+            if is_orphaned && let Some(held) = self.tables.lock().held.get_mut(&key) {
+                held.is_orphaned = true;
+                self.generation.fetch_add(1, Ordering::SeqCst);
+            }
+        }
+    }
+
     /// The locks on files that are held or lost.
     pub fn file_locks(&self) -> Vec<Holding> {
         let tables = self.tables.lock();
-        let held = tables.held.values().map(|held| held.section.holding(false));
+        let held = tables.held.values().map(|held| held.holding(false));
         let lost = tables.lost.iter().filter(|lost| !lost.section.is_of_any_name());
-        held.chain(lost.map(|lost| lost.section.holding(true))).collect()
+        held.chain(lost.map(|lost| lost.holding(true))).collect()
     }
 
     pub fn lose_file(&self, ino: InodeNo, owner: u64) {
@@ -286,21 +311,21 @@ impl Holders {
         }
     }
 
-    /// Another client has had the name that `claim` added. `release`: the call that has removed it again.
-    pub fn lose_name(&self, lock: LockKey, claim: &Arc<Call>, holder: Process, release: Option<&Call>) {
+    /// Another client has had the name that `bid` added. `release`: the call that has removed it again.
+    pub fn lose_name(&self, lock: LockKey, bid: &Arc<Call>, holder: Process, release: Option<&Call>) {
         let mut tables = self.tables.lock();
-        if tables.lost.iter().any(|lost| Arc::ptr_eq(&lost.call, claim)) {
+        if tables.lost.iter().any(|lost| Arc::ptr_eq(&lost.call, bid)) {
             return;
         }
 
-        self.lose(&mut tables, Held::new(lock, claim, vec![holder]));
+        self.lose(&mut tables, Held::new(lock, bid, vec![holder]));
         if let Some(release) = release {
-            self.end(&mut tables, release.number + 1, |lost| Arc::ptr_eq(&lost.call, claim));
+            self.end(&mut tables, release.number + 1, |lost| Arc::ptr_eq(&lost.call, bid));
         }
     }
 
     fn lose(&self, tables: &mut Tables, held: Held) {
-        tables.unreported.push(held.section.holding(true));
+        tables.unreported.push(held.holding(true));
         tables.lost.push(held);
         self.stopped_until.store(OPEN, Ordering::SeqCst);
         self.generation.fetch_add(1, Ordering::SeqCst);
@@ -352,16 +377,16 @@ impl Holders {
     }
 
     /// A call adds a name. If its program knows that it has lost that name, it starts afresh.
-    pub fn claim_again(&self, call: &Call, dir: InodeNo, name: &[u8]) {
+    pub fn bid_again(&self, call: &Call, dir: InodeNo, name: &[u8]) {
         self.end_at(Some(call.number), |lost| {
             let was_told = lost.told.is_some_and(|told| told < call.number);
             was_told && lost.section.is_of_name(dir, name) && lost.section.has(call)
         });
     }
 
-    /// A claim that seemed lost had been applied in time.
-    pub fn confirm_name(&self, claim: &Arc<Call>) {
-        self.end_at(Some(claim.number), |lost| Arc::ptr_eq(&lost.call, claim));
+    /// A bid that seemed lost had been applied in time.
+    pub fn confirm_name(&self, bid: &Arc<Call>) {
+        self.end_at(Some(bid.number), |lost| Arc::ptr_eq(&lost.call, bid));
     }
 
     /// Forgets the holders of lost locks that have ended. A lost name ends with its holder.

@@ -28,8 +28,8 @@ fn lock_file(holders: &Holders, lineage: &[u32], opener: Option<u32>) {
 }
 
 fn lose_name(holders: &Holders, holder: Process) {
-    let claim = holders.begin(program(&[holder.id]), Purpose::Claim);
-    holders.lose_name(LockKey::Name { dir: DIR, name: "lock".into() }, &claim, holder, None);
+    let bid = holders.begin(program(&[holder.id]), Purpose::Bid);
+    holders.lose_name(LockKey::Name { dir: DIR, name: "lock".into() }, &bid, holder, None);
 }
 
 #[test]
@@ -69,6 +69,17 @@ fn the_shell_that_opened_the_descriptor_and_its_heirs_hold_the_lock_too() {
 }
 
 #[test]
+fn a_lock_is_orphaned_when_its_taker_and_its_opener_have_ended() {
+    let is_orphaned = |opener| {
+        let holders = Holders::default();
+        lock_file(&holders, &[ENDED], Some(opener));
+        holders.find_orphans();
+        holders.file_locks()[0].is_orphaned
+    };
+    assert_eq!([2, ENDED + 1].map(is_orphaned), [false, true]);
+}
+
+#[test]
 fn only_files_that_a_holder_may_have_buffered_changes_of_are_stopped() {
     let holders = Holders::default();
     lock_file(&holders, &[2], None);
@@ -100,15 +111,15 @@ fn a_lost_name_stops_its_holder_until_it_has_tried_to_remove_it() {
 }
 
 #[test]
-fn a_holder_starts_afresh_with_a_new_claim_only_after_a_refusal() {
+fn a_holder_starts_afresh_with_a_new_bid_only_after_a_refusal() {
     let holders = Holders::default();
     lose_name(&holders, process(2));
-    let may_claim = || {
-        let claim = holders.begin(program(&[2]), Purpose::Claim);
-        holders.claim_again(&claim, DIR, b"lock");
-        !holders.stops(&claim)
+    let may_bid = || {
+        let bid = holders.begin(program(&[2]), Purpose::Bid);
+        holders.bid_again(&bid, DIR, b"lock");
+        !holders.stops(&bid)
     };
-    assert_eq!([may_claim(), may_claim()], [false, true]);
+    assert_eq!([may_bid(), may_bid()], [false, true]);
 }
 
 #[test]

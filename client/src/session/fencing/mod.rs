@@ -54,7 +54,7 @@ pub(super) struct Fencing {
     former_holders: BTreeMap<u64, BTreeMap<u64, u32>>,
     /// The lost ranges that their owners have not unlocked.
     lost_ranges: ReclaimSet,
-    claims: names::Claims,
+    bids: names::Bids,
     /// The files that are fenced together with a database, by the suffix of their names.
     journals: BTreeMap<u64, BTreeMap<String, InodeNo>>,
 }

@@ -1,7 +1,7 @@
-//! Names as locks. A *claim* is an operation that adds a name only if it does not exist: `O_EXCL`, `mkdir`,
+//! Names as locks. A *bid* is an operation that adds a name only if it does not exist: `O_EXCL`, `mkdir`,
 //! `link`, `symlink`, `RENAME_NOREPLACE`. It returns early under the directory's lease. If that lease is lost
-//! before the masters have the claim, another client can take the same name, and may have removed it again by
-//! the time the claim is replayed.
+//! before the masters have the bid, another client can take the same name, and may have removed it again by
+//! the time the bid is replayed.
 //!
 //! ```text
 //!  the lease is lost ──▶ in doubt ──▶ probed ──┬─ another client has the name ─────────────▶ lost
@@ -49,9 +49,9 @@ fn turnover_of(change: &mutation::Op, made: &v1::Behind) -> BTreeMap<InodeNo, u6
     added
 }
 
-/// An acknowledged claim that the masters have not answered.
+/// An acknowledged bid that the masters have not answered.
 #[derive(Debug)]
-struct Claim {
+struct Bid {
     call: Arc<Call>,
     cred: Cred,
     dir: InodeNo,
@@ -67,7 +67,7 @@ struct Claim {
     holder: Option<Process>,
 }
 
-impl Claim {
+impl Bid {
     /// `dir`: the directory as it is now. `is_own`: whether an unanswered operation concerns an inode.
     fn is_lost(&self, dir: Option<&Attr>, is_own: impl Fn(u64) -> bool) -> bool {
         if let Some(found) = self.found {
@@ -87,8 +87,8 @@ impl Claim {
 }
 
 /// Who relies on a name. In a script, `mkdir` or `ln` has ended, and has left the lock to the shell.
-fn holder_of(claim: &Call, release: Option<&Call>) -> Option<Process> {
-    let program = &claim.program;
+fn holder_of(bid: &Call, release: Option<&Call>) -> Option<Process> {
+    let program = &bid.program;
     let holds = |process: &&Process| match release {
         Some(release) => release.program.descends_from(process),
         None => !(program.has_ended)(process),
@@ -96,17 +96,16 @@ fn holder_of(claim: &Call, release: Option<&Call>) -> Option<Process> {
     program.lineage.iter().find(holds).or(program.lineage.last()).copied()
 }
 
-/// The holders of claims, by the numbers of their calls.
-fn holders_of(claims: &[ClaimAndRelease]) -> HashMap<u64, Process> {
-    let holder =
-        |(claim, release): &ClaimAndRelease| Some((claim.number, holder_of(claim, release.as_deref())?));
-    claims.iter().filter_map(holder).collect()
+/// The holders of bids, by the numbers of their calls.
+fn holders_of(bids: &[BidAndRelease]) -> HashMap<u64, Process> {
+    let holder = |(bid, release): &BidAndRelease| Some((bid.number, holder_of(bid, release.as_deref())?));
+    bids.iter().filter_map(holder).collect()
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Probe {
     Dir(InodeNo),
-    /// The name of the claim whose call has this number.
+    /// The name of the bid whose call has this number.
     Name(u64),
 }
 
@@ -119,22 +118,22 @@ enum Stage {
     Probing,
 }
 
-type ClaimAndRelease = (Arc<Call>, Option<Arc<Call>>);
+type BidAndRelease = (Arc<Call>, Option<Arc<Call>>);
 
-/// The claims in doubt.
+/// The bids in doubt.
 #[derive(Debug, Default)]
-pub(super) struct Claims {
+pub(super) struct Bids {
     stage: Stage,
     /// By the numbers of their calls.
-    doubted: BTreeMap<u64, Claim>,
+    doubted: BTreeMap<u64, Bid>,
     /// The unanswered probes, by sequence number.
     probes: HashMap<u64, Probe>,
     dirs: HashMap<InodeNo, Attr>,
 }
 
-/// The claims among the acknowledged operations, which are given in their order.
-fn claims_in<'p>(operations: impl Iterator<Item = &'p PendingRequest>) -> BTreeMap<u64, Claim> {
-    let mut claims = BTreeMap::new();
+/// The bids among the acknowledged operations, which are given in their order.
+fn bids_in<'p>(operations: impl Iterator<Item = &'p PendingRequest>) -> BTreeMap<u64, Bid> {
+    let mut bids = BTreeMap::new();
     let mut held = HashMap::new();
     // By directory: what the operations so far have added to its turnover.
     let mut own_turnover = HashMap::<InodeNo, u64>::new();
@@ -146,14 +145,14 @@ fn claims_in<'p>(operations: impl Iterator<Item = &'p PendingRequest>) -> BTreeM
             let added = own_turnover.get(&name.parent).copied().unwrap_or(0);
             match (&pending.call, name.effect) {
                 (Some(call), Effect::Remove) => {
-                    let released = held.remove(&(name.parent, name.name)).and_then(|at| claims.get_mut(&at));
-                    if let Some(Claim { release, .. }) = released {
+                    let released = held.remove(&(name.parent, name.name)).and_then(|at| bids.get_mut(&at));
+                    if let Some(Bid { release, .. }) = released {
                         *release = Some(Arc::clone(call));
                     }
                 }
-                (Some(call), _) if call.purpose == Purpose::Claim => {
+                (Some(call), _) if call.purpose == Purpose::Bid => {
                     held.insert((name.parent, name.name), call.number);
-                    let claim = Claim {
+                    let bid = Bid {
                         call: Arc::clone(call),
                         cred: pending.request.cred.clone().unwrap_or_default(),
                         dir: name.parent,
@@ -164,7 +163,7 @@ fn claims_in<'p>(operations: impl Iterator<Item = &'p PendingRequest>) -> BTreeM
                         found: None,
                         holder: None,
                     };
-                    claims.insert(call.number, claim);
+                    bids.insert(call.number, bid);
                 }
                 _ => {}
             }
@@ -174,13 +173,13 @@ fn claims_in<'p>(operations: impl Iterator<Item = &'p PendingRequest>) -> BTreeM
             *own_turnover.entry(dir).or_default() += added;
         }
     }
-    claims
+    bids
 }
 
 impl SessionState {
-    /// Asks the masters what has become of the names of all unanswered claims.
+    /// Asks the masters what has become of the names of all unanswered bids.
     pub(super) fn doubt_names(&mut self) {
-        for seq in std::mem::take(&mut self.fencing.claims.probes).into_keys() {
+        for seq in std::mem::take(&mut self.fencing.bids.probes).into_keys() {
             self.remove(seq, &mut 0);
         }
 
@@ -190,20 +189,20 @@ impl SessionState {
         operations.retain(|pending| pending.pending_op.is_some());
         operations.sort_by_key(|pending| pending.place);
 
-        let mut claims = Claims { doubted: claims_in(operations.into_iter()), ..Claims::default() };
-        for claim in claims.doubted.values() {
-            let lookup = v1::Lookup { parent: claim.dir.get(), name: claim.name.clone() };
-            let seq = self.probe(&claim.cred, query::Op::Lookup(lookup));
-            claims.probes.insert(seq, Probe::Name(claim.call.number));
-            claims.stage = Stage::Probing;
+        let mut bids = Bids { doubted: bids_in(operations.into_iter()), ..Bids::default() };
+        for bid in bids.doubted.values() {
+            let lookup = v1::Lookup { parent: bid.dir.get(), name: bid.name.clone() };
+            let seq = self.probe(&bid.cred, query::Op::Lookup(lookup));
+            bids.probes.insert(seq, Probe::Name(bid.call.number));
+            bids.stage = Stage::Probing;
         }
 
-        let dirs: BTreeMap<_, _> = claims.doubted.values().map(|claim| (claim.dir, &claim.cred)).collect();
+        let dirs: BTreeMap<_, _> = bids.doubted.values().map(|bid| (bid.dir, &bid.cred)).collect();
         for (dir, cred) in dirs {
             let seq = self.probe(cred, query::Op::GetAttr(v1::GetAttr { ino: dir.get(), generation: 0 }));
-            claims.probes.insert(seq, Probe::Dir(dir));
+            bids.probes.insert(seq, Probe::Dir(dir));
         }
-        self.fencing.claims = claims;
+        self.fencing.bids = bids;
     }
 
     fn probe(&mut self, cred: &Cred, query: query::Op) -> u64 {
@@ -212,8 +211,8 @@ impl SessionState {
 
     /// A lease was revoked. Queued operations may have relied on it.
     pub fn doubt_queued_names(&mut self) {
-        if self.fencing.claims.stage == Stage::Certain && !self.async_meta.queue.is_empty() {
-            self.fencing.claims.stage = Stage::Waiting;
+        if self.fencing.bids.stage == Stage::Certain && !self.async_meta.queue.is_empty() {
+            self.fencing.bids.stage = Stage::Waiting;
         }
     }
 
@@ -225,89 +224,88 @@ impl SessionState {
                 request.behind.is_some() || matches!(change_in(request), Some(mutation::Op::Commit(_)))
             })
         };
-        if self.fencing.claims.stage == Stage::Waiting
-            && self.requests.unsent.iter().any(is_ordered_or_commit)
+        if self.fencing.bids.stage == Stage::Waiting && self.requests.unsent.iter().any(is_ordered_or_commit)
         {
             self.doubt_names();
         }
-        if self.fencing.claims.stage != Stage::Probing {
+        if self.fencing.bids.stage != Stage::Probing {
             return None;
         }
 
-        let is_probe = |seq: &u64| self.fencing.claims.probes.contains_key(seq);
+        let is_probe = |seq: &u64| self.fencing.bids.probes.contains_key(seq);
         self.requests.unsent.make_contiguous().sort_by_key(|seq| !is_probe(seq));
         Some(self.requests.unsent.iter().take_while(|seq| is_probe(seq)).count())
     }
 
-    /// Takes from an answer what concerns claims. Call it before the failure of an operation is recorded.
-    pub fn record_for_claims(&mut self, pending: &PendingRequest, result: &FsResult<Body>) {
-        let claims = &mut self.fencing.claims;
-        if claims.doubted.is_empty() {
+    /// Takes from an answer what concerns bids. Call it before the failure of an operation is recorded.
+    pub fn record_for_bids(&mut self, pending: &PendingRequest, result: &FsResult<Body>) {
+        let bids = &mut self.fencing.bids;
+        if bids.doubted.is_empty() {
             return;
         }
 
-        if let Some(probe) = claims.probes.remove(&pending.request.seq) {
+        if let Some(probe) = bids.probes.remove(&pending.request.seq) {
             let attr = if let Ok(Body::Entry(entry)) = result { entry.attr } else { None };
             match probe {
-                Probe::Dir(dir) => claims.dirs.extend(attr.map(|attr| (dir, attr))),
+                Probe::Dir(dir) => bids.dirs.extend(attr.map(|attr| (dir, attr))),
                 Probe::Name(number) => {
-                    claims.doubted.entry(number).and_modify(|claim| claim.found = attr.map(|attr| attr.ino));
+                    bids.doubted.entry(number).and_modify(|bid| bid.found = attr.map(|attr| attr.ino));
                 }
             }
-            if claims.probes.is_empty() {
+            if bids.probes.is_empty() {
                 self.fencing.fences.attention.notify_one();
             }
             return;
         }
 
-        let Some(claim) = pending.call.as_ref().and_then(|call| claims.doubted.remove(&call.number)) else {
+        let Some(bid) = pending.call.as_ref().and_then(|call| bids.doubted.remove(&call.number)) else {
             return;
         };
         match result {
-            Ok(_) => self.fencing.fences.holders.confirm_name(&claim.call),
+            Ok(_) => self.fencing.fences.holders.confirm_name(&bid.call),
             // Another client has taken the name since the probe.
             Err(error) if matches!(error.code, ErrorCode::ErrorExists | ErrorCode::ErrorConflict) => {
-                self.lose_name(&claim);
+                self.lose_name(&bid);
                 self.stop_holders();
             }
             Err(_) => {}
         }
     }
 
-    fn lose_name(&self, claim: &Claim) {
-        if let Some(holder) = claim.holder {
+    fn lose_name(&self, bid: &Bid) {
+        if let Some(holder) = bid.holder {
             let holders = &self.fencing.fences.holders;
-            holders.lose_name(claim.lock(), &claim.call, holder, claim.release.as_deref());
+            holders.lose_name(bid.lock(), &bid.call, holder, bid.release.as_deref());
         }
     }
 
-    /// The calls of the claims and of their releases, once all probes are answered.
-    fn probed_claims(&self) -> Option<Vec<ClaimAndRelease>> {
-        let claims = &self.fencing.claims;
-        let calls = |claim: &Claim| (Arc::clone(&claim.call), claim.release.clone());
-        (claims.stage == Stage::Probing && claims.probes.is_empty())
-            .then(|| claims.doubted.values().map(calls).collect())
+    /// The calls of the bids and of their releases, once all probes are answered.
+    fn probed_bids(&self) -> Option<Vec<BidAndRelease>> {
+        let bids = &self.fencing.bids;
+        let calls = |bid: &Bid| (Arc::clone(&bid.call), bid.release.clone());
+        (bids.stage == Stage::Probing && bids.probes.is_empty())
+            .then(|| bids.doubted.values().map(calls).collect())
     }
 
-    /// Decides which claims are lost, and lets the session send again. `holders`: by the number of the call.
-    fn decide_claims(&mut self, holders: &HashMap<u64, Process>) {
-        let claims = &mut self.fencing.claims;
+    /// Decides which bids are lost, and lets the session send again. `holders`: by the number of the call.
+    fn decide_bids(&mut self, holders: &HashMap<u64, Process>) {
+        let bids = &mut self.fencing.bids;
         // The session may have expired again.
-        if !claims.probes.is_empty() {
+        if !bids.probes.is_empty() {
             return;
         }
-        claims.stage = Stage::Certain;
-        for (number, claim) in &mut claims.doubted {
-            claim.holder = holders.get(number).copied();
+        bids.stage = Stage::Certain;
+        for (number, bid) in &mut bids.doubted {
+            bid.holder = holders.get(number).copied();
         }
 
-        let claims = &self.fencing.claims;
+        let bids = &self.fencing.bids;
         let is_own = |ino| self.async_meta.tracker.touches(ino);
-        for claim in claims.doubted.values() {
-            // A claim under a lost one is refused anyway.
-            let is_stopped = self.fencing.fences.holders.stops(&claim.call);
-            if !is_stopped && claim.is_lost(claims.dirs.get(&claim.dir), is_own) {
-                self.lose_name(claim);
+        for bid in bids.doubted.values() {
+            // A bid under a lost one is refused anyway.
+            let is_stopped = self.fencing.fences.holders.stops(&bid.call);
+            if !is_stopped && bid.is_lost(bids.dirs.get(&bid.dir), is_own) {
+                self.lose_name(bid);
             }
         }
         self.stop_holders();
@@ -326,8 +324,8 @@ impl Fences {
         attr: impl FnOnce() -> Option<Attr>,
     ) -> FsResult<()> {
         let Some(call) = Call::current() else { return Ok(()) };
-        if call.purpose == Purpose::Claim {
-            self.holders.claim_again(&call, dir, name);
+        if call.purpose == Purpose::Bid {
+            self.holders.bid_again(&call, dir, name);
             call.turnover.get_or_init(|| attr().as_ref().map_or(0, turnover));
         }
         if self.holders.stops(&call) { Err(holder_is_stopped()) } else { Ok(()) }
@@ -352,11 +350,11 @@ impl Fences {
 }
 
 impl Session {
-    /// Ends the doubt about claims, if their probes are answered.
-    pub(crate) fn decide_claims(&self) {
-        let Some(calls) = self.shared.state().probed_claims() else { return };
+    /// Ends the doubt about bids, if their probes are answered.
+    pub(crate) fn decide_bids(&self) {
+        let Some(calls) = self.shared.state().probed_bids() else { return };
         let holders = holders_of(&calls);
-        self.shared.state().decide_claims(&holders);
+        self.shared.state().decide_bids(&holders);
         self.shared.wake();
     }
 }

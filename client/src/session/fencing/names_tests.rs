@@ -17,7 +17,7 @@ fn at(seconds: i64) -> Option<Timestamp> {
     Some(Timestamp { seconds, nanos: 0 })
 }
 
-/// The directory before the claim, after other clients have added and removed so many names.
+/// The directory before the bid, after other clients have added and removed so many names.
 fn dir(added: u64, removed: u64) -> Attr {
     let ctime = at(if added + removed == 0 { 1 } else { 40 });
     Attr { ino: DIR, version: 10 + added + removed, size: 4 + added - removed, ctime, ..Attr::default() }
@@ -45,8 +45,8 @@ fn unlink(state: &mut SessionState, lineage: &[u32], name: &'static str, ino: u6
     acknowledge(state, lineage, Purpose::Change, mutation::Op::Unlink(change), ino);
 }
 
-/// A session that has acknowledged a claim.
-fn claimed() -> SessionState {
+/// A session that has acknowledged a bid.
+fn with_bid() -> SessionState {
     let leases = leases().0;
     for ino in [DIR, OLD] {
         leases.granted(InodeNo(ino), Kind::Write, 1, SEEN);
@@ -55,7 +55,7 @@ fn claimed() -> SessionState {
     connect(&mut state, 3);
 
     let create = v1::Create { parent: DIR, name: "lock".into(), exclusive: true, ..v1::Create::default() };
-    acknowledge(&mut state, &HOLDER, Purpose::Claim, mutation::Op::Create(create), LOCK);
+    acknowledge(&mut state, &HOLDER, Purpose::Bid, mutation::Op::Create(create), LOCK);
     state
 }
 
@@ -84,8 +84,8 @@ fn replay(state: &mut SessionState, found: Option<u64>, dir: Attr) -> Vec<v1::Re
     answer(state, &probes[1], Ok(dir));
     assert!(sent(state).is_empty());
 
-    let holders = holders_of(&state.probed_claims().expect("all are answered"));
-    state.decide_claims(&holders);
+    let holders = holders_of(&state.probed_bids().expect("all are answered"));
+    state.decide_bids(&holders);
     sent(state)
 }
 
@@ -100,7 +100,7 @@ fn is_stopped(state: &SessionState, lineage: &[u32]) -> bool {
 
 #[test]
 fn a_name_is_lost_only_if_another_client_has_it_or_may_have_had_it() {
-    let is_lost = |found, dir| fenced(&replay(&mut claimed(), found, dir)) == [true];
+    let is_lost = |found, dir| fenced(&replay(&mut with_bid(), found, dir)) == [true];
     assert!(is_lost(Some(FOREIGN), dir(1, 0)));
     assert!(is_lost(None, dir(1, 1)));
     assert!(!is_lost(None, dir(0, 0)));
@@ -110,7 +110,7 @@ fn a_name_is_lost_only_if_another_client_has_it_or_may_have_had_it() {
 
 #[test]
 fn a_lost_name_stops_the_shell_of_the_command_that_added_it() {
-    let mut state = claimed();
+    let mut state = with_bid();
     unlink(&mut state, &[101, 3, 2], "old", OLD);
     let other = v1::Create { parent: DIR, name: "other".into(), ..v1::Create::default() };
     acknowledge(&mut state, &[4, 2], Purpose::Change, mutation::Op::Create(other), 8);
@@ -129,7 +129,7 @@ fn a_lost_name_stops_the_shell_of_the_command_that_added_it() {
 #[test]
 fn a_name_that_was_released_stops_only_what_came_before() {
     let released = |found, dir| {
-        let mut state = claimed();
+        let mut state = with_bid();
         unlink(&mut state, &[101, 3, 2], "lock", LOCK);
         unlink(&mut state, &[102, 3, 2], "old", OLD);
         let requests = replay(&mut state, found, dir);
@@ -142,7 +142,7 @@ fn a_name_that_was_released_stops_only_what_came_before() {
 
 #[test]
 fn a_name_that_is_taken_between_the_probe_and_the_replay_is_lost() {
-    let mut state = claimed();
+    let mut state = with_bid();
     let requests = replay(&mut state, None, dir(0, 0));
     assert!(!is_stopped(&state, &[3, 2]));
     answer(&mut state, &requests[0], Err(ErrorCode::ErrorExists));
@@ -150,8 +150,8 @@ fn a_name_that_is_taken_between_the_probe_and_the_replay_is_lost() {
 }
 
 #[test]
-fn a_claim_that_had_been_applied_in_time_is_not_lost() {
-    let mut state = claimed();
+fn a_bid_that_had_been_applied_in_time_is_not_lost() {
+    let mut state = with_bid();
     let requests = replay(&mut state, None, dir(1, 1));
     answer(&mut state, &requests[0], Ok(Attr::default()));
     assert!(!is_stopped(&state, &[3, 2]));

@@ -14,20 +14,21 @@ use tokio::time::Instant;
 const TICK: Duration = Duration::from_millis(500);
 const DEFERRED_TICK: Duration = Duration::from_millis(20);
 
-/// Decides claims in doubt, reports lost locks and sends deferred unlocks, for as long as the client lives.
+/// Decides bids in doubt, reports lost locks and sends deferred unlocks, for as long as the client lives.
 pub(in crate::vfs) async fn run(client: Weak<ClientState>, fences: Arc<Fences>) {
     let mut pause = TICK;
     loop {
         let _notified = tokio::time::timeout(pause, fences.attention.notified()).await;
         let Some(client) = client.upgrade() else { return };
 
-        client.session.decide_claims();
+        client.session.decide_bids();
         for holding in fences.holders.take_unreported() {
             client.report_stopped(&holding);
         }
         fences.holders.forget_ended();
         fences.holders.forget_writers(|ino| client.data.dirty(ino).is_some());
         client.session.forget_owners();
+        fences.holders.find_orphans();
 
         for ino in fences.take_unreported() {
             let path = client.path_of(ino);
@@ -94,13 +95,13 @@ impl Client {
         call
     }
 
-    /// Whether any program relies on a lock or a claim. If not, a change needs no [`Call`]. It is cheap.
+    /// Whether any program relies on a lock or a bid. If not, a change needs no [`Call`]. It is cheap.
     #[must_use]
     pub fn has_lock_holders(&self) -> bool {
         self.inner.fences.holders.has_any()
     }
 
-    /// A number that changes whenever a loss begins or ends.
+    /// A number that changes whenever a loss begins or ends, or a lock is orphaned.
     #[must_use]
     pub fn loss_generation(&self) -> u64 {
         self.inner.fences.holders.generation()

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long a thread's program is reused, unless a loss begins or ends.
+/// How long a thread's program is reused, unless the client's generation of losses changes.
 const CACHED_FOR: Duration = Duration::from_secs(1);
 const CACHED_MAX: usize = 1024;
 
@@ -62,14 +62,12 @@ fn kinship(holding: &Holding, lineage: &[Process], further: &[Process]) -> Kinsh
 
     if lineage.iter().any(is_holder) {
         Kinship::Irrelevant
-    } else if lineage.iter().chain(further).any(is_related) {
+    } else if holding.is_orphaned || lineage.iter().chain(further).any(is_related) {
         Kinship::Related
-    } else if !holding.is_lost {
-        Kinship::Irrelevant
-    } else if holding.processes.is_empty() {
-        Kinship::Related
-    } else {
+    } else if holding.is_lost {
         Kinship::Unknown
+    } else {
+        Kinship::Irrelevant
     }
 }
 
@@ -81,7 +79,7 @@ impl MountState {
 
     /// The same for a request that adds a name. `is_exclusive`: it fails if the name exists.
     pub fn begin_naming(&self, request: &Request, is_exclusive: bool) -> Option<EnteredCall> {
-        self.begin_call(Caller::of(request), if is_exclusive { Purpose::Claim } else { Purpose::Change })
+        self.begin_call(Caller::of(request), if is_exclusive { Purpose::Bid } else { Purpose::Change })
     }
 
     /// The same for a write. The kernel does not say who has changed a mapping, so its opener stands for them.
@@ -213,7 +211,8 @@ mod tests {
     fn descriptors_matter_only_where_the_lineage_does_not_tell() {
         let of = |holders: &[(u32, u32)], is_lost| {
             let lock = LockKey::File { ino: InodeNo(7), owner: 1 };
-            let holding = Holding { lock, processes: processes(holders), is_lost };
+            let holding =
+                Holding { lock, processes: processes(holders), is_lost, is_orphaned: holders.is_empty() };
             kinship(&holding, &processes(&[(30, 20), (20, 20)]), &processes(&[(10, 10), (1, 1)]))
         };
         assert_eq!(of(&[(20, 20)], true), Kinship::Irrelevant, "it is stopped anyway");
@@ -225,6 +224,6 @@ mod tests {
             "it has left the group in which it took the lock"
         );
         assert_eq!(of(&[(25, 20)], true), Kinship::Related, "its parent may have ended");
-        assert_eq!([of(&[], true), of(&[(99, 99)], true)], [Kinship::Related, Kinship::Unknown]);
+        assert_eq!([of(&[], false), of(&[(99, 99)], true)], [Kinship::Related, Kinship::Unknown]);
     }
 }
