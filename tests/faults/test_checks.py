@@ -6,12 +6,12 @@ import time
 import pytest
 
 from . import record
-from .programs import Git, JobQueue, SharedLog, Sqlite
+from .programs import ClosedFiles, Git, JobQueue, LockFile, SharedLog, Sqlite, SqliteWal
 from .programs.program import double_winners
 from .schedule import LANES, plan
 
 
-@pytest.mark.parametrize("kind", [Sqlite, Git, JobQueue, SharedLog])
+@pytest.mark.parametrize("kind", [Sqlite, SqliteWal, Git, JobQueue, SharedLog, LockFile, ClosedFiles])
 def test_a_rollback_is_a_loss(tmp_path, kind):
     program = kind(tmp_path / "data", tmp_path / "writer.record")
     program.directory.mkdir()

@@ -7,11 +7,12 @@ import itertools
 import os
 import pickle
 import time
+from contextlib import ExitStack
 
 from harness.basics import need, wait_for
 from harness.faults import dormant
 
-from .programs import PROGRAMS, Sqlite
+from .programs import PROGRAMS, LockFile, Sqlite, SqliteWal
 from .record import of_kind
 from .schedule import LANES, Schedule
 from .worker import Worker
@@ -39,17 +40,19 @@ def wait_for_progress(workers):
         worker.wait_for_progress(since)
 
 
-def take_a_lock_away(workers):
-    """Cuts a mount off inside a transaction until the others have committed.
+def take_locks_away(workers):
+    """Cuts a mount off while its workers hold their locks, until the others have committed.
 
     A short schedule cannot be relied on for this, because each election postpones the end of a session.
     """
-    victim = workers[SEED % len(workers)]
-    with victim.held(PHASE_SECONDS) as is_held:
-        assert is_held, f"{victim.name} never began a transaction"
-        with dormant(victim.mount):
-            wait_for_progress([worker for worker in workers if worker is not victim])
-    wait_for_progress([victim])
+    mount = workers[SEED % len(workers)].mount
+    victims = [worker for worker in workers if worker.mount is mount]
+    with ExitStack() as holds:
+        for victim in victims:
+            assert holds.enter_context(victim.held(PHASE_SECONDS)), f"{victim.name} never took its lock"
+        with dormant(mount):
+            wait_for_progress([worker for worker in workers if worker not in victims])
+    wait_for_progress(victims)
 
 
 def all_have_progressed(workers, since):
@@ -123,7 +126,7 @@ def test_programs_lose_nothing(cluster):
     for worker in workers:
         worker.start()
     wait_for_progress(workers)
-    take_a_lock_away([worker for worker in workers if worker.program is Sqlite])
+    take_locks_away([worker for worker in workers if worker.program in (Sqlite, SqliteWal, LockFile)])
 
     began = time.monotonic()
     fired = run_faults(cluster, workers, began)

@@ -2,8 +2,11 @@
 
 import abc
 import itertools
+import os
 import random
+import signal
 import subprocess
+import traceback
 from collections import defaultdict
 
 from ..record import Recorder, promised
@@ -44,6 +47,24 @@ class Program(abc.ABC):
     @abc.abstractmethod
     def check(self, events):
         """Compares the directory, on a new mount, with all workers' records. Yields each violation."""
+
+    def in_child(self, work, errors):
+        """Does some work in a process of its own. `errors`, or SIGBUS from a mapping, fail the step."""
+        child = os.fork()
+        if child == 0:
+            try:
+                work()
+            except errors as error:
+                print(error, flush=True)
+                os._exit(1)
+            except Exception:
+                self.record.add("violation", traceback.format_exc())
+            os._exit(0)
+
+        status = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+        assert status in (0, 1, -signal.SIGBUS), f"a step ended with status {status}"
+        if status != 0:
+            raise CommandError(f"a step ended with status {status}")
 
     def rest(self):
         return self.random.uniform(0, 2 * self.rest_seconds)

@@ -1,10 +1,11 @@
-"""All mounts draw consecutive numbers from one SQLite database with default settings."""
+"""All mounts draw consecutive numbers from one SQLite database: with default settings, and in WAL mode."""
 
+import itertools
 import sqlite3
 import time
 from contextlib import closing
 
-from .program import Program, double_winners, losses
+from .program import CommandError, Program, double_winners, losses
 
 
 class Sqlite(Program):
@@ -34,7 +35,9 @@ class Sqlite(Program):
         time.sleep(self.random.uniform(0, 0.1))
         database.execute("insert into tickets values (?, ?, randomblob(700))", (number, ticket))
         database.execute("commit")
+        self.record_commit(ticket, number)
 
+    def record_commit(self, ticket, number):
         # SQLite commits by removing its journal, and does not sync that. Only the next commit does.
         self.record.synced()
         self.record.acknowledged(ticket)
@@ -47,3 +50,30 @@ class Sqlite(Program):
             for [line] in database.execute("pragma integrity_check"):
                 if line != "ok":
                     yield f"damaged: {line}"
+
+
+class SqliteWal(Sqlite):
+    """All mounts map the same index. A lost lock ends a process by SIGBUS, so each step has its own."""
+
+    name = "wal"
+    errors = (CommandError,)
+
+    def prepare(self):
+        super().prepare()
+        with self.connect() as database:
+            assert database.execute("pragma journal_mode = wal").fetchall() == [("wal",)]
+
+    def step(self):
+        step = next(self.ids)
+        self.in_child(lambda: self.draw_some(step), Sqlite.errors)
+
+    def draw_some(self, step):
+        self.ids = (f"{step}.{number}" for number in itertools.count())
+        self.random.seed(step)
+        super().step()
+
+    def record_commit(self, ticket, number):
+        """A commit syncs the log."""
+        self.record.acknowledged(ticket)
+        self.record.add("won", number)
+        self.record.synced()
