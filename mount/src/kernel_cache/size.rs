@@ -196,6 +196,11 @@ impl KernelSize {
     }
 
     #[must_use]
+    pub fn is_being_truncated(&self) -> bool {
+        self.truncation.is_some()
+    }
+
+    #[must_use]
     pub fn may_be_below(&self, size: u64) -> bool {
         self.smallest < size
     }

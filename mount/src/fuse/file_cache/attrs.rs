@@ -209,8 +209,9 @@ impl FileCache {
 
     /// Whether the kernel's size may exceed the file's.
     pub(super) fn must_lower_size(&self, open: &OpenInode, size: u64) -> bool {
+        let known = self.inodes.kernel_size(open.ino, |known| *known);
         let has_had_time = || self.inodes.has_settled_at(open.ino, size) && !self.may_discard_replies(open);
-        self.inodes.kernel_size(open.ino, |known| known.may_exceed(size)) && !has_had_time()
+        known.may_exceed(size) && (known.is_being_truncated() || !has_had_time())
     }
 
     /// Whether a local write may make the kernel discard another client's new mode or owner. A permission

@@ -73,7 +73,7 @@ impl FileCache {
 
             let end = range.start + bytes.len() as u64;
             let is_short = end < range.end;
-            if is_short && is_patient && self.must_lower_for_fill(open, range.end) {
+            if is_short && is_patient && self.must_lower_for_fill(open, self.size_at_most(open, end)) {
                 continue;
             }
 
@@ -141,7 +141,7 @@ impl FileCache {
         }
         let Ok(attr) = Box::pin(self.client.getattr(open.ino)).await else { return };
 
-        if may_lower && self.must_lower_for_fill(open, end) {
+        if may_lower && attr.size < end && self.must_lower_for_fill(open, attr.size) {
             Box::pin(self.store(open)).await;
         }
         if self.is_size_stale(open.ino) {
@@ -149,17 +149,21 @@ impl FileCache {
         }
     }
 
-    /// Whether a fill up to `end` must wait for a helper to lower the kernel's size.
+    /// Whether a short fill of a file of this size must wait for a helper to lower the kernel's size.
     ///
     /// A cached write that waits for the last page unlocks it before the mount has read the data
     /// (`fuse_fill_write_pages` in fs/fuse/file.c). The helper would be next, and zero that data. Such a file
     /// relies on the short reply and on [`FileCache::expire_padding`].
-    fn must_lower_for_fill(&self, open: &OpenInode, end: u64) -> bool {
-        let Some(size) = self.client.leased_size(open.ino) else { return false };
+    fn must_lower_for_fill(&self, open: &OpenInode, size: u64) -> bool {
         let may_zero_a_write = open.has_cached_writers()
             && !size.is_multiple_of(page_size())
             && self.inodes.kernel_size(open.ino, |known| known.may_be_larger());
-        size < end && self.must_lower_size(open, size) && !may_zero_a_write
+        self.must_lower_size(open, size) && !may_zero_a_write
+    }
+
+    /// The size of a file whose read has ended at `end`. The read may have begun after the file's end.
+    fn size_at_most(&self, open: &OpenInode, end: u64) -> u64 {
+        self.client.leased_size(open.ino).map_or(end, |size| size.min(end))
     }
 
     /// Call after a short fill. If a cached write has made the kernel ignore that end, it has zeroes after it.
