@@ -254,6 +254,9 @@ impl Filesystem for Dfs {
     ) {
         let _callback = self.begin(request, "link");
         let _call = self.0.begin_naming(request, true);
+        if self.0.walks.take_stale_use(request.pid(), self.inode(node)) {
+            return reply.error(Errno::ESTALE);
+        }
         self.serve_link(request, node, new_parent, new_child, reply);
     }
 
@@ -267,8 +270,12 @@ impl Filesystem for Dfs {
     ) {
         let _callback = self.begin(request, "open");
         let _call = if flags.0 & libc::O_TRUNC != 0 { self.0.begin_change(request) } else { None };
-        let earlier = self.0.writes_before(request, self.inode(node));
         let ino = self.inode(node);
+        if self.0.walks.take_stale_use(request.pid(), ino) {
+            return reply.error(Errno::ESTALE);
+        }
+
+        let earlier = self.0.writes_before(request, ino);
         let caller = Caller::of(request);
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             fs.open(caller, ino, flags.0, earlier, answer).await;

@@ -130,7 +130,7 @@ pub struct MountState {
     pub barrier: Mutex<()>,
     /// Whether the kernel offers `FUSE_EXPIRE_ONLY`.
     pub has_expire_only: AtomicBool,
-    /// Whether `/proc` shows where in the kernel each caller waits.
+    /// Whether `/proc` shows the system call of each caller.
     pub sees_callers: AtomicBool,
     /// The kernel's mounts of this file system, with their flags.
     pub mounts: Arc<procfs::MountTable>,
@@ -205,7 +205,7 @@ impl Dfs {
             shared_dirs: SharedDirs::default(),
             barrier: Mutex::default(),
             has_expire_only: AtomicBool::new(false),
-            sees_callers: AtomicBool::new(procfs::shows_stacks()),
+            sees_callers: AtomicBool::new(procfs::shows_syscalls()),
             mounts,
             atime,
             idmap,

@@ -44,6 +44,8 @@ type Shard = IdMap<InodeNo, Box<InodeEntry>>;
 struct InodeEntry {
     lookups: u64,
     is_dir: bool,
+    /// It was reported as a regular file.
+    is_file: bool,
     /// The kernel has seen it as set-user-id or set-group-id.
     gives_rights: bool,
     /// What it granted whenever the kernel saw it so. None: that has varied, or is unknown after a takeover.
@@ -281,6 +283,7 @@ impl InodeTable {
         if let Some(known) = self.shard(InodeNo(reported.ino)).get_mut(&InodeNo(reported.ino)) {
             known.report_rights(reported);
             known.report_owner(reported.uid, seconds(passed));
+            known.is_file = reported.kind() == Kind::File;
             // Another name of the inode may be cached for longer.
             known.name = name.max(known.name);
             known.attr = attr;
@@ -298,6 +301,12 @@ impl InodeTable {
             known.attr = seconds(passed + attr);
             known.size = reported.size;
         }
+    }
+
+    /// Whether an inode is known to be a regular file, through which no path leads.
+    #[must_use]
+    pub fn is_file(&self, ino: InodeNo) -> bool {
+        self.shard(ino).get(&ino).is_some_and(|known| known.is_file)
     }
 
     /// Reads or updates the bounds on the kernel's size. An unknown inode gives the default result.

@@ -52,6 +52,8 @@ struct State {
     threads: IdMap<u64, Thread>,
     older_threads: IdMap<u64, Thread>,
     watched: IdMap<InodeNo, Watch>,
+    /// The inodes whose stale names a thread has been let past, and when.
+    passed: IdMap<u32, (Vec<InodeNo>, Instant)>,
     /// As [`Watch::horizon`], for all directories.
     horizon: Option<Instant>,
 }
@@ -123,6 +125,29 @@ impl Walks {
     fn lock(&self) -> MutexGuard<'_, State> {
         // No method panics between two changes.
         self.0.lock()
+    }
+
+    /// Records that a thread's system call may use a stale name of one of these inodes.
+    pub fn let_pass(&self, thread: u32, inos: Vec<InodeNo>) {
+        let now = Instant::now();
+        let passed = &mut self.lock().passed;
+        if passed.len() >= THREADS_MAX {
+            passed.retain(|_, (_, at)| now < *at + WATCH);
+        }
+
+        let (earlier, at) = passed.entry(thread).or_insert((Vec::new(), now));
+        if now > *at + WATCH {
+            earlier.clear();
+        }
+        earlier.extend(inos);
+        earlier.sort_unstable();
+        earlier.dedup();
+        *at = now;
+    }
+
+    /// Whether a thread may have reached the inode of its OPEN or LINK through a stale name. Its retry has not.
+    pub fn take_stale_use(&self, thread: u32, ino: InodeNo) -> bool {
+        self.lock().passed.remove(&thread).is_some_and(|(inos, _)| inos.contains(&ino))
     }
 
     /// Records the arrival of a LOOKUP.
@@ -274,5 +299,18 @@ mod tests {
 
         kernel.resolve(3, b"new", 0);
         assert!(!kernel.is_refused(4), "the kernel holds the new name");
+    }
+
+    #[test]
+    fn a_thread_that_has_passed_a_stale_name_is_refused_its_inode_once() {
+        let walks = Walks::default();
+        let stale = InodeNo(7);
+        walks.let_pass(1, vec![stale]);
+        walks.let_pass(1, vec![InodeNo(8)]);
+        assert!(!walks.take_stale_use(2, stale));
+        assert!(walks.take_stale_use(1, stale) && !walks.take_stale_use(1, stale));
+
+        walks.let_pass(1, vec![stale]);
+        assert!(!walks.take_stale_use(1, InodeNo(9)) && !walks.take_stale_use(1, stale));
     }
 }

@@ -59,11 +59,11 @@ pub fn text(thread: u32, name: &str) -> Option<String> {
     std::fs::read_to_string(path(thread, name)?).ok()
 }
 
-/// Whether this process may read the system calls and kernel stacks of all threads in its pid namespace.
+/// Whether this process may read the system calls of all threads in its pid namespace.
 #[must_use]
-pub fn shows_stacks() -> bool {
+pub fn shows_syscalls() -> bool {
     let can_trace = super::rights::parse_effective(&own_status()) & SYS_PTRACE != 0;
-    text(super::own_thread(), "stack").is_some() && can_trace
+    text(super::own_thread(), "syscall").is_some() && can_trace
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ mod rights;
 
 pub use activity::{ThreadActivity, activity};
 pub use ancestry::{Role, ancestry, has_ended};
-pub use instance::{shows_stacks, text};
+pub use instance::{shows_syscalls, text};
 pub use mounts::{MountFlags, MountTable, opened_through};
 pub use process::{process_of, runs_rm};
 pub use rights::{Rights, lacks_linux_immutable, mounter_capabilities, rights};

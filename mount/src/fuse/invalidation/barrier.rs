@@ -4,9 +4,15 @@
 //! attributes for that if it has none (`fuse_permission` in fs/fuse/dir.c). Attributes can be invalidated
 //! without a lock. So the barrier invalidates them, lets no reply make them cacheable, and delays each
 //! GETATTR until the stale names have been invalidated or found unchanged.
+//!
+//! The kernel also checks permissions while it holds the directory's lock, which the invalidation needs. So if
+//! that is blocked, a caller that changes names may pass the stale names of regular files. It either holds the
+//! lock, or resolves its last name under it. Only open(2) and link(2) may use such a name without the lock,
+//! and their request is then refused with ESTALE, on which the kernel resolves the path again. Any other
+//! stale name times out within a second.
 
 use super::names::SHORT_TTL;
-use super::syscall::may_hold_lock;
+use super::syscall::Syscall;
 use crate::fuse::caller::Caller;
 use crate::fuse::state::MountState;
 use crate::kernel_cache::names::{DELIVERY_MAX, Progress, StaleName};
@@ -80,14 +86,19 @@ impl MountState {
                 continue;
             }
 
-            // The kernel also checks permissions while it holds the lock. If no request holds it, this caller
-            // may.
+            // If no request holds the lock, this caller may.
             if state == Progress::Blocked && names.requests_in(dir).is_none() {
-                let wait_max = match may_hold_lock(caller.thread) {
-                    Some(true) => return,
-                    Some(false) => BLOCKED_MAX,
+                let wait_max = match Syscall::of(caller.thread) {
+                    Some(Syscall::ChangesNames) => {
+                        let inos: Vec<_> = awaited.iter().map(|stale| stale.cached.ino).collect();
+                        if inos.iter().all(|ino| self.inodes.is_file(*ino)) {
+                            return self.walks.let_pass(caller.thread, inos);
+                        }
+                        SHORT_TTL + DELIVERY_MAX
+                    }
+                    Some(Syscall::Opens | Syscall::Other) | None => BLOCKED_MAX,
                     // It may be about to use a stale name, so it waits for the names' time-outs.
-                    None => {
+                    Some(Syscall::Unknown) => {
                         self.sees_callers.store(false, Ordering::Relaxed);
                         SHORT_TTL + DELIVERY_MAX
                     }

@@ -30,8 +30,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-/// How long the kernel may cache a name if the barrier may have to stay up until its time-out: without
-/// `FUSE_EXPIRE_ONLY`, or if callers cannot be inspected.
+/// How long the kernel may cache a name if the barrier may have to stay up until its time-out: that of anything
+/// but a regular file, and any name without `FUSE_EXPIRE_ONLY` or if callers cannot be inspected.
 pub(super) const SHORT_TTL: Duration = Duration::from_secs(1);
 /// How long a thread of another pid namespace, which cannot be observed, gets to store a reply.
 const UNOBSERVED: Duration = Duration::from_millis(20);
@@ -93,7 +93,8 @@ impl MountState {
             self.sees_callers.store(false, Ordering::Relaxed);
         }
 
-        let can_invalidate = can_expire && self.sees_callers.load(Ordering::Relaxed);
+        let can_invalidate =
+            attr.kind() == Kind::File && can_expire && self.sees_callers.load(Ordering::Relaxed);
         let ttl = if can_invalidate { left } else { left.min(SHORT_TTL) };
         // Checked after the record: a recall or a rename that begins later finds it.
         let is_valid = names.record((dir, name), (ino, attr.uid), ttl, reply)
@@ -303,9 +304,7 @@ fn has_run(thread: u32, age: Duration, ran_before: &mut Option<Duration>) -> boo
     }
     match procfs::activity(thread) {
         ThreadActivity::Runs { ran: Some(ran) } => ran.saturating_sub(*ran_before.get_or_insert(ran)) >= RAN,
-        ThreadActivity::Runs { ran: None } | ThreadActivity::WaitsForPage | ThreadActivity::Blocked => {
-            age >= UNOBSERVED
-        }
+        ThreadActivity::Runs { ran: None } | ThreadActivity::Blocked => age >= UNOBSERVED,
         ThreadActivity::Other => true,
     }
 }

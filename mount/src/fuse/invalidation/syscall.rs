@@ -84,19 +84,6 @@ impl Syscall {
     }
 }
 
-/// Whether a waiting thread changes names and is past its path walk, so that it may have locked a directory.
-/// None: the thread cannot be inspected.
-///
-/// This relies on a frame for `link_path_walk` (fs/namei.c), a large function with several callers.
-#[must_use]
-pub fn may_hold_lock(thread: u32) -> Option<bool> {
-    match Syscall::of(thread) {
-        Some(Syscall::ChangesNames) => Some(!procfs::text(thread, "stack")?.contains(" link_path_walk")),
-        Some(Syscall::Unknown) => None,
-        Some(Syscall::Opens | Syscall::Other) | None => Some(false),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
