@@ -9,18 +9,19 @@ use super::ops::dirs::Dir;
 use super::ops::files::direct_io::arrival::Arrival;
 use super::ops::files::{ReadKind, WriteTo};
 use super::ops::locks::LockKind;
-use super::state::{Dfs, negotiate};
+use super::state::Dfs;
 use crate::kernel_cache::dir_cache::DirCacheMode;
 use dfs_proto::v1::{self, Kind};
 use fuser::{
-    AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, FopenFlags, IoctlFlags,
-    KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
+    AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, FopenFlags, InitFlags,
+    IoctlFlags, KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
     ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen,
     ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, RequestId, StatxMask, TimeOrNow, WriteFlags,
 };
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
+use std::sync::atomic::Ordering;
 use std::time::SystemTime;
 
 impl Dfs {
@@ -32,7 +33,9 @@ impl Dfs {
 
 impl Filesystem for Dfs {
     fn init(&mut self, _request: &Request, config: &mut KernelConfig) -> std::io::Result<()> {
-        negotiate(&self.0, config);
+        self.0.connection.negotiate(config);
+        let can_expire = self.0.connection.offers(InitFlags::FUSE_HAS_EXPIRE_ONLY);
+        self.0.names.has_expire_only.store(can_expire, Ordering::Relaxed);
         Ok(())
     }
 
@@ -254,7 +257,7 @@ impl Filesystem for Dfs {
     ) {
         let _callback = self.begin(request, "link");
         let _call = self.0.begin_naming(request, true);
-        if self.0.walks.take_stale_use(request.pid(), self.inode(node)) {
+        if self.0.names.walks.take_stale_use(request.pid(), self.inode(node)) {
             return reply.error(Errno::ESTALE);
         }
         self.serve_link(request, node, new_parent, new_child, reply);
@@ -271,7 +274,7 @@ impl Filesystem for Dfs {
         let _callback = self.begin(request, "open");
         let _call = if flags.0 & libc::O_TRUNC != 0 { self.0.begin_change(request) } else { None };
         let ino = self.inode(node);
-        if self.0.walks.take_stale_use(request.pid(), ino) {
+        if self.0.names.walks.take_stale_use(request.pid(), ino) {
             return reply.error(Errno::ESTALE);
         }
 
@@ -360,7 +363,7 @@ impl Filesystem for Dfs {
         // lock owner.
         let kind = if owner.is_none() {
             ReadKind::Fill
-        } else if has_o_direct && self.0.has_async_dio() {
+        } else if has_o_direct && self.0.connection.has_async_dio() {
             ReadKind::Asynchronous
         } else {
             ReadKind::Direct

@@ -6,8 +6,8 @@
 use super::convert::file_attr;
 use super::errno::{errno, is_fault};
 use super::interrupt::{ErrorReply, Interrupt, InterruptPolicy, ReplySlot};
-use super::invalidation::LeasedName;
 use super::metrics;
+use super::name_cache::LeasedName;
 use super::state::MountState;
 use crate::kernel_cache::names::NameReply;
 use crate::procfs;
@@ -158,7 +158,7 @@ impl Responder<ReplyEntry> {
                 let ino = InodeNo(attr.ino);
                 let delivery = NameReply::to(self.thread);
                 fs.inodes.looked_up(ino, attr.kind() == Kind::Dir, self.thread);
-                let ttl = name.map_or(Duration::ZERO, |name| fs.name_ttl(&delivery, name, &attr));
+                let ttl = name.map_or(Duration::ZERO, |name| fs.names.name_ttl(&delivery, name, &attr));
                 let attr_ttl = attr_ttl(&attr);
                 fs.record_entry_reply(self.thread, &attr, ttl, attr_ttl);
                 let generation = Generation(fs.inodes.ids.generation(&attr));
@@ -260,7 +260,11 @@ impl MountState {
 
     /// Whether the kernel may cache attributes that the client has cached.
     pub fn is_cacheable(&self, attr: &Attr) -> bool {
-        if attr.kind() == Kind::Dir { self.admit_dir_attr(InodeNo(attr.ino)) } else { !self.is_guess(attr) }
+        if attr.kind() == Kind::Dir {
+            self.names.admit_dir_attr(InodeNo(attr.ino))
+        } else {
+            !self.is_guess(attr)
+        }
     }
 
     /// Attributes for the kernel.

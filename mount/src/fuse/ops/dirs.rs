@@ -12,7 +12,8 @@
 use crate::fuse::convert::{file_attr, file_type};
 use crate::fuse::file_cache::attrs::Use;
 use crate::fuse::interrupt::ErrorReply;
-use crate::fuse::invalidation::{LISTING, LeasedName};
+use crate::fuse::invalidation::LISTING;
+use crate::fuse::name_cache::LeasedName;
 use crate::fuse::reply::Responder;
 use crate::fuse::state::MountState;
 use crate::kernel_cache::dir_cache::{DirCache, DirReader};
@@ -445,14 +446,17 @@ impl MountState {
         match cached {
             Some(Ok((attr, left))) if attr.ino == entry.ino => {
                 let left = if self.is_cacheable(&attr) { left } else { Duration::ZERO };
-                let left =
-                    self.name_ttl(delivery, LeasedName { dir: dir.ino, name: &entry.name, left }, &attr);
+                let left = self.names.name_ttl(
+                    delivery,
+                    LeasedName { dir: dir.ino, name: &entry.name, left },
+                    &attr,
+                );
                 self.record_entry_reply(thread, &attr, left, left);
                 (attr, left)
             }
             _ => {
                 let attr = self.client.listed(listed);
-                self.name_ttl(delivery, LeasedName::uncached(dir.ino, &entry.name), &attr);
+                self.names.name_ttl(delivery, LeasedName::uncached(dir.ino, &entry.name), &attr);
                 self.cache.record_reply(thread, &attr, Duration::ZERO);
                 self.inodes.attr_shown(&attr);
                 (attr, Duration::ZERO)

@@ -22,14 +22,14 @@ impl Dfs {
         let ino = self.inode(node);
         let fs = &self.0;
         fs.inodes.attr_asked(ino, request.pid());
-        let refused_at = fs.walks.begin_getattr(request.pid(), ino);
-        let relocation = fs.reach(request.pid(), ino);
+        let refused_at = fs.names.walks.begin_getattr(request.pid(), ino);
+        let relocation = fs.names.reach(request.pid(), ino);
         let is_retry = refused_at.is_some() || relocation.is_some();
         let purpose = if handle.is_some() { Use::StoredSize } else { Use::Attributes };
 
         // The kernel asks for the directory's before almost every change in it.
         if !is_retry
-            && !fs.has_barrier(ino)
+            && !fs.names.has_barrier(ino)
             && let Some((attr, left)) = fs.client.attr_at_once(ino)
             && !fs.cache.is_unsettled(request.pid(), &attr, purpose)
             && let Ok(shown) = fs.kernel_attr(&attr)
@@ -41,7 +41,7 @@ impl Dfs {
         }
         let caller = Caller::of(request);
         if !is_retry
-            && let Some(attr) = fs.shared_attr(ino, caller)
+            && let Some(attr) = fs.names.shared_attr(ino, caller, || caller.cred(fs))
             && let Ok(shown) = fs.kernel_attr(&attr)
         {
             fs.record_attr_reply(request.pid(), &attr, Duration::ZERO);
@@ -52,23 +52,23 @@ impl Dfs {
         fs.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             if let Some(refused_at) = refused_at {
                 tokio::time::sleep_until((refused_at + ANONYMOUS_DELAY).into()).await;
-                fs.walks.end_delay(ino, refused_at);
+                fs.names.walks.end_delay(ino, refused_at);
             }
             if let Some(relocation) = relocation {
-                fs.relocate(relocation).await;
+                fs.names.relocate(relocation).await;
             }
 
-            if fs.has_barrier(ino) {
-                fs.pass_barrier(ino, caller).await;
+            if fs.names.has_barrier(ino) {
+                fs.names.pass_barrier(ino, caller.thread, || caller.reader(&fs)).await;
             }
-            fs.forget_shared(ino);
+            fs.names.forget_shared(ino);
 
             let (attr, _settled) = match fs.cache.settle(caller.thread, ino, purpose).await {
                 Some((attr, settled)) => (attr, Some(settled)),
                 None => (fs.client.getattr(ino).await, None),
             };
 
-            match attr.inspect(|attr| fs.record_if_shared(attr)) {
+            match attr.inspect(|attr| fs.names.record_if_shared(attr)) {
                 Ok(attr) => answer.attr(&fs, &attr),
                 Err(error) => answer.fail(&error),
             }

@@ -133,11 +133,10 @@ impl MountState {
         match command {
             Command::ServerPid => Ok(std::process::id().to_ne_bytes().to_vec()),
             Command::Describe => {
-                let offered = self.connection.get().map_or(0, |connection| connection.offered);
                 let description = Description {
                     options: self.options.wait().await.clone(),
-                    is_sync_offered: offered & FUSE_HAS_SYNCFS.bits() != 0,
-                    gets_sync: self.has_capabilities(FUSE_HAS_SYNCFS),
+                    is_sync_offered: self.connection.offers(FUSE_HAS_SYNCFS),
+                    gets_sync: self.connection.has_capabilities(FUSE_HAS_SYNCFS),
                 };
                 Ok(description.encode_length_delimited_to_vec())
             }

@@ -3,8 +3,8 @@
 use crate::fuse::caller::Caller;
 use crate::fuse::file_cache::attrs::Use;
 use crate::fuse::interrupt::InterruptPolicy;
-use crate::fuse::invalidation::LeasedName;
 use crate::fuse::metrics::METADATA_CACHE;
+use crate::fuse::name_cache::LeasedName;
 use crate::fuse::reply::{Responder, at_once};
 use crate::fuse::state::Dfs;
 use dfs_proto::InodeNo;
@@ -19,15 +19,16 @@ impl Dfs {
         let child = child.as_bytes();
         let fs = &self.0;
         let is_dots = matches!(child, b"." | b"..");
-        let lookup = fs.walks.begin_lookup(request.pid(), parent, child);
-        fs.reach(request.pid(), parent);
+        let lookup = fs.names.walks.begin_lookup(request.pid(), parent, child);
+        fs.names.reach(request.pid(), parent);
 
         let snapshot_owner = fs.owner_of_timed_listing(parent).filter(|_| !is_dots);
         let is_stored_name = !is_dots && snapshot_owner.is_none();
         let known = || {
             let (found, left) = if is_stored_name { fs.client.looked_up(parent, child) } else { None }?;
             let waits = found.is_some_and(|attr| {
-                fs.is_moved(&lookup, &attr) || fs.cache.is_unsettled(lookup.thread, &attr, Use::Attributes)
+                fs.names.is_moved(&lookup, &attr)
+                    || fs.cache.is_unsettled(lookup.thread, &attr, Use::Attributes)
             });
             (!waits).then_some((found, left))
         };
@@ -60,12 +61,12 @@ impl Dfs {
                 && let Some(attr) = client.known_name(parent, &child)
                 && !client.is_open(InodeNo(attr.ino))
                 && !client.has_updated_listing(parent)
-                && !fs.is_moved(&lookup, &attr)
+                && !fs.names.is_moved(&lookup, &attr)
             {
                 return answer.uncached_entry(&fs, Ok(attr), parent, &child);
             }
-            if let Some(attr) = fs.shared_entry(parent, &child, caller)
-                && !fs.is_moved(&lookup, &attr)
+            if let Some(attr) = fs.names.shared_entry(parent, &child, caller, || caller.cred(&fs))
+                && !fs.names.is_moved(&lookup, &attr)
             {
                 return answer.uncached_entry(&fs, Ok(attr), parent, &child);
             }
@@ -82,16 +83,16 @@ impl Dfs {
             if let Ok(attr) = &found
                 && !is_dots
             {
-                if let Err(errno) = fs.check_rename_race(&lookup, attr, caller).await {
+                if let Err(errno) = fs.names.check_rename_race(&lookup, attr, || caller.reader(&fs)).await {
                     return answer.refuse(errno);
                 }
-                fs.prepare_relocation(&lookup, attr);
+                fs.names.prepare_relocation(&lookup, attr);
             }
 
             let is_checked = |attr: &Attr| found.as_ref().is_ok_and(|found| found.ino == attr.ino);
             let may_be_reported = |attr: &Attr| {
                 !fs.cache.is_unsettled(caller.thread, attr, Use::Attributes)
-                    && (is_checked(attr) || !fs.is_moved(&lookup, attr))
+                    && (is_checked(attr) || !fs.names.is_moved(&lookup, attr))
             };
             match client
                 .looked_up(parent, &child)

@@ -70,7 +70,8 @@ impl Dfs {
                 fs.changed_by(caller.thread, [parent]);
                 removed
             };
-            fs.replace_names(&[(parent, &name)], &answer, remove, || fs.inodes.name_removed(parent, &name))
+            fs.names
+                .replace_names(&[(parent, &name)], &answer, remove, || fs.inodes.name_removed(parent, &name))
                 .await;
         });
     }
@@ -91,8 +92,8 @@ impl Dfs {
 
         let respond = |reply, result: FsResult<v1::Attr>| {
             let created = create.as_ref().ok().zip(result.as_ref().ok());
-            let name =
-                created.map(|(create, attr)| self.0.created_name(InodeNo(create.parent), &create.name, attr));
+            let name = created
+                .map(|(create, attr)| self.0.names.created_name(InodeNo(create.parent), &create.name, attr));
             Responder::at_once(request, reply).entry(&self.0, result, name);
         };
         let Some(reply) = at_once(reply, create_at_once, respond) else { return };
@@ -109,7 +110,7 @@ impl Dfs {
             let result = fs.client.create(&caller.cred(&fs), create).await.map(|entry| entry.attr);
 
             fs.changed_by(caller.thread, [parent]);
-            let name = result.as_ref().ok().map(|attr| fs.created_name(parent, &name, attr));
+            let name = result.as_ref().ok().map(|attr| fs.names.created_name(parent, &name, attr));
             answer.entry(&fs, result, name);
         });
     }
@@ -172,8 +173,10 @@ impl Dfs {
 
             let old = (parent, &child);
             let new = (new_parent, &new_child);
-            let record = || fs.name_moved(old, new, exchange);
-            fs.replace_names(&[(parent, &child), (new_parent, &new_child)], &answer, rename, record).await;
+            let record = || fs.names.name_moved(old, new, exchange);
+            fs.names
+                .replace_names(&[(parent, &child), (new_parent, &new_child)], &answer, rename, record)
+                .await;
         });
     }
 

@@ -6,7 +6,7 @@
 
 use super::reader_gate::READERS;
 use crate::fuse::convert::{kernel_lock_end, lock_number};
-use crate::fuse::state::{Dfs, MountState, wanted_capabilities};
+use crate::fuse::state::{Dfs, MountState};
 use dfs_proto::takeover::{Connection, LockWait};
 use fuser::{Config, InitFlags, Session};
 use std::fs::File;
@@ -48,7 +48,7 @@ impl Replay {
         connection: Connection,
         lock_waits: Vec<LockWait>,
     ) -> io::Result<(Self, Session<Dfs>)> {
-        let wanted = wanted_capabilities(&fs.0).bits();
+        let wanted = fs.0.connection.wanted_capabilities().bits();
         if connection.enabled & !wanted != 0 {
             let unknown = InitFlags::from_bits_retain(connection.enabled & !wanted);
             return Err(io::Error::other(format!(

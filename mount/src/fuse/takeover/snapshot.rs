@@ -48,12 +48,15 @@ impl MountState {
             Err("names are being invalidated")
         } else if self.files.any(|file| file.open.fence().is_raised()) {
             Err("a program has not closed a file whose lock was lost")
-        } else if Arc::strong_count(self) > IDLE_REFERENCES + lock_waits || Arc::strong_count(&self.cache) > 1
-        {
+        } else if Arc::strong_count(self) > IDLE_REFERENCES + lock_waits || self.has_cache_tasks() {
             Err("requests are in progress")
         } else {
             Ok(())
         }
+    }
+
+    fn has_cache_tasks(&self) -> bool {
+        Arc::strong_count(&self.cache) > 1 || Arc::strong_count(&self.names) > 1
     }
 
     fn snapshot(&self, client: ClientSnapshot, lock_waits: Vec<LockWait>) -> MountSnapshot {
@@ -62,7 +65,7 @@ impl MountState {
         MountSnapshot {
             client: Some(client),
             journals: self.client.save_journals(),
-            connection: self.connection.get().copied(),
+            connection: self.connection.negotiated.get().copied(),
             root: self.inodes.root().get(),
             node_ids: Some(self.inodes.ids.save()),
             inodes: self.inodes.save().into_iter().map(encode_inode).collect(),

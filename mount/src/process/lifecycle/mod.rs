@@ -26,7 +26,7 @@ use super::takeover::predecessor::Predecessor;
 use super::watchdog::Watchdog;
 use crate::fuse::interrupt::PendingRequests;
 use crate::fuse::metrics::Metrics;
-use crate::fuse::{AtimePolicy, Dfs, MountState};
+use crate::fuse::{AtimePolicy, ConnectionOptions, Dfs, MountState};
 use crate::kernel_cache::notify::{CacheOptions, KernelNotifier};
 use config::{kernel_config, source};
 use dfs_client::{Client, ClientConfig, DiskCacheConfig};
@@ -290,13 +290,11 @@ impl MountProcess {
             registry,
             self.runtime.handle().clone(),
             atime,
-            options.idmap,
-            options.sync_dio,
-            options.cache,
+            ConnectionOptions { idmap: options.idmap, sync_dio: options.sync_dio, cache: options.cache },
         );
 
         let resolver = Resolver { namespace: Arc::clone(&self.namespace), place: self.place.clone() };
-        fs.0.helpers.resolver.get_or_init(|| Box::new(resolver));
+        fs.0.cache.helpers.resolver.get_or_init(|| Box::new(resolver));
         fs
     }
 
@@ -327,7 +325,7 @@ impl MountProcess {
         let fs = self.file_system(root, &request.options);
         let shared = fs.shared();
         shared.inodes.ids.show_as_live(blocks);
-        shared.outlasts_process.store(request.recovers(), Ordering::Relaxed);
+        shared.connection.outlasts_process.store(request.recovers(), Ordering::Relaxed);
         self.start_journal(&request.options, root);
 
         let config = kernel_config(&request.options, &self.client.cluster_id(), is_root());
@@ -427,7 +425,7 @@ impl MountProcess {
 
     /// Lets a remount and `dfs doctor` ask for them.
     fn publish_options(&self, running: &ActiveMount, options: &Options) {
-        let cache = running.state.cache_mode();
+        let cache = running.state.connection.cache_mode();
         let values = fixed_options::in_effect(options, &self.config, cache, running.held.is_some());
         // A process serves one mount, once.
         let _first = running.state.options.set(values);

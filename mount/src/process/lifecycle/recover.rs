@@ -64,7 +64,7 @@ pub(super) fn prepare(
     let directory =
         if request.directory.starts_with(&mount.place) { Path::new("/") } else { &request.directory };
     let header = CrashHeader {
-        connection: state.connection.get().copied(),
+        connection: state.connection.negotiated.get().copied(),
         root: state.inodes.root().get(),
         node_ids: Some(state.inodes.ids.save()),
         cluster_id: state.client.cluster_id(),

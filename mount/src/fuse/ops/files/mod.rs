@@ -49,7 +49,7 @@ impl MountState {
         }
 
         let inode = self.cache.open.add(open.ino, open.flags, !is_direct, self.cache.has_pages(open.ino));
-        if flags & libc::O_DIRECT != 0 && self.has_async_dio() {
+        if flags & libc::O_DIRECT != 0 && self.connection.has_async_dio() {
             // Now, or a request could overtake the first write.
             inode.is_asynchronous.store(true, Ordering::SeqCst);
         }

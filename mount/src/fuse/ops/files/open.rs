@@ -111,8 +111,8 @@ impl MountState {
 
                 let mut ttl = self.ttl(&entry.attr);
                 if !anonymous {
-                    let name = self.created_name(parent, &name, &entry.attr);
-                    ttl = ttl.min(self.name_ttl(&delivery, name, &entry.attr));
+                    let name = self.names.created_name(parent, &name, &entry.attr);
+                    ttl = ttl.min(self.names.name_ttl(&delivery, name, &entry.attr));
                 }
 
                 // As with a link: what was there before, the kernel may know better by now.
@@ -174,12 +174,13 @@ impl MountState {
             return true;
         }
 
-        match self.cache_mode() {
+        match self.connection.cache_mode() {
             CacheMode::Exact => !self.is_unchanging(open).await,
             CacheMode::Kernel => {
                 // FOPEN_DIRECT_IO keeps the parts of a long write(2) sequential, so they need no memory here.
                 let streams = flags & (libc::O_ACCMODE | libc::O_DIRECT) == libc::O_WRONLY | libc::O_DIRECT
                     && self
+                        .connection
                         .has_capabilities(InitFlags::FUSE_ASYNC_DIO | InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP);
                 // Every append must come here, to land where the file ends.
                 streams || flags & libc::O_APPEND != 0

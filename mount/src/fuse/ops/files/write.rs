@@ -73,7 +73,9 @@ impl MountState {
         let range = to.offset..to.offset.saturating_add(data.len() as u64);
         let pages = WrittenPages { cache: Arc::clone(&self.cache), ino, id, range: range.clone() };
         let Ok(file) = self.file(to.handle) else { return WriteReply::refuse_lost(reply, to, pages) };
-        let Some(reply) = WriteReply::begin(reply, &file, to, pages, self.has_async_dio()) else { return };
+        let Some(reply) = WriteReply::begin(reply, &file, to, pages, self.connection.has_async_dio()) else {
+            return;
+        };
 
         let write = if to.is_write_back() {
             Write { to, file, data: self.within_file(to, data), range, earlier: EarlierWrites::default() }

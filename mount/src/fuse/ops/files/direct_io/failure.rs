@@ -266,7 +266,7 @@ impl MountState {
             return Err(ErrorCode::ErrorInterrupted.into());
         }
 
-        let follows_failure = if self.has_async_dio() {
+        let follows_failure = if self.connection.has_async_dio() {
             // The call may have begun anywhere before the part that failed.
             file.refusal.replace(None).is_some()
         } else {

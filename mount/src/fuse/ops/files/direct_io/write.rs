@@ -51,7 +51,7 @@ impl MountState {
         }
 
         let file = self.files.get(to.handle)?;
-        if !file.is_direct && !self.has_async_dio() {
+        if !file.is_direct && !self.connection.has_async_dio() {
             return None;
         }
 
@@ -73,7 +73,7 @@ impl MountState {
     }
 
     fn is_asynchronous(&self, to: WriteTo) -> bool {
-        to.open_flags & libc::O_DIRECT != 0 && self.has_async_dio()
+        to.open_flags & libc::O_DIRECT != 0 && self.connection.has_async_dio()
     }
 
     /// The direct writes that were submitted before a request. Call it in the request's callback.

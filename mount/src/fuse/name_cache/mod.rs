@@ -1,44 +1,56 @@
-//! Name invalidation: decides how long the kernel may cache a name, and invalidates the names of a recalled
+//! The kernel's directory entries: decides how long the kernel may cache a name, and invalidates the names of a recalled
 //! inode.
 //!
 //! The notification takes the directory's lock. The kernel may hold that lock for a request that waits,
 //! through the master, for this very recall. So a task sends the notification, and the recall does not wait
-//! for it: [the barrier](super::barrier) keeps programs from the stale names meanwhile.
+//! for it: [the barrier](barrier) keeps programs from the stale names meanwhile.
 //!
 //! With `FUSE_EXPIRE_ONLY` the kernel only repeats the lookup. Without it, the notification also detaches
 //! whatever is mounted on the name, so it is sent only for a name that the barrier has found changed.
 //!
 //! Absent names are never cached: Linux 6.19 ignores the notification for them.
 
-use super::PAUSE;
+mod barrier;
+mod relocation;
+mod rename_race;
+mod shared_dirs;
+mod syscall;
+
 use crate::fuse::errno::is_fault;
+use crate::fuse::file_cache::helper::Helpers;
 use crate::fuse::reply::Responder;
-use crate::fuse::state::MountState;
 use crate::kernel_cache::aliases::NameKey;
+use crate::kernel_cache::inodes::InodeTable;
 use crate::kernel_cache::names::{
     DELIVERY_MAX, Delivery, NameReply, NameTable, Progress, Recalled, StaleName, Task,
 };
 use crate::kernel_cache::notify::{KernelNotifier, NotifyOutcome};
+use crate::kernel_cache::walks::Walks;
 use crate::procfs::{self, ThreadActivity};
 use bytes::Bytes;
+use dfs_client::Client;
 use dfs_proto::v1::{Attr, Kind};
 use dfs_proto::{FsResult, InodeNo};
 use fuser::ReplyEmpty;
-use parking_lot::MutexGuard;
+use parking_lot::{Mutex, MutexGuard};
+use relocation::Relocations;
+use shared_dirs::SharedDirs;
 use std::pin::pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
+use tokio::runtime::Handle;
 
 /// How long the kernel may cache a name if the barrier may have to stay up until its time-out: that of anything
 /// but a regular file, and any name without `FUSE_EXPIRE_ONLY` or if callers cannot be inspected.
-pub(super) const SHORT_TTL: Duration = Duration::from_secs(1);
+const SHORT_TTL: Duration = Duration::from_secs(1);
 /// How long a thread of another pid namespace, which cannot be observed, gets to store a reply.
 const UNOBSERVED: Duration = Duration::from_millis(20);
 /// A thread that has used this much CPU time has stored its reply.
 const RAN: Duration = Duration::from_millis(1);
 /// How long other programs may see a name while its removal is in progress.
 const UNANSWERED: Duration = Duration::from_millis(100);
+const PAUSE: Duration = Duration::from_micros(200);
 /// How often the task checks a notification that is known to be blocked.
 const BLOCKED_PAUSE: Duration = Duration::from_millis(20);
 
@@ -57,7 +69,50 @@ impl<'n> LeasedName<'n> {
     }
 }
 
-impl MountState {
+/// Keeps the kernel's names coherent with the client's leases.
+pub struct NameCache {
+    client: Client,
+    inodes: Arc<InodeTable>,
+    kernel: Arc<OnceLock<KernelNotifier>>,
+    runtime: Handle,
+    helpers: Arc<Helpers>,
+    /// The recent lookups of each thread, to detect rename races.
+    pub walks: Walks,
+    /// Directories that another client has moved, until the kernel has followed.
+    relocations: Relocations,
+    /// Recent attributes of directories on which the master grants no lease.
+    shared_dirs: SharedDirs,
+    /// Held from the moment that names become stale until their barrier is up.
+    barrier: Mutex<()>,
+    /// Whether the kernel offers `FUSE_EXPIRE_ONLY`.
+    pub has_expire_only: AtomicBool,
+    /// Whether `/proc` shows the system call of each caller.
+    sees_callers: AtomicBool,
+}
+
+impl NameCache {
+    pub fn new(
+        client: Client,
+        inodes: Arc<InodeTable>,
+        kernel: Arc<OnceLock<KernelNotifier>>,
+        runtime: Handle,
+        helpers: Arc<Helpers>,
+    ) -> Self {
+        Self {
+            client,
+            inodes,
+            kernel,
+            runtime,
+            helpers,
+            walks: Walks::default(),
+            relocations: Relocations::default(),
+            shared_dirs: SharedDirs::default(),
+            barrier: Mutex::default(),
+            has_expire_only: AtomicBool::new(false),
+            sees_callers: AtomicBool::new(procfs::shows_syscalls()),
+        }
+    }
+
     /// The name of an inode that was just created. It is cacheable if the client has cached it.
     pub fn created_name<'n>(&self, dir: InodeNo, name: &'n [u8], attr: &Attr) -> LeasedName<'n> {
         let cached = self.client.cached_name(dir, name).filter(|(ino, _)| ino.get() == attr.ino);
@@ -102,18 +157,13 @@ impl MountState {
         if is_valid { ttl } else { Duration::ZERO }
     }
 
-    /// Whether stale names are left, whose leases may have been returned, or a stale size.
-    pub fn is_invalidating(&self) -> bool {
-        self.helpers.are_storing() || self.inodes.names.any_stale()
-    }
-
     fn can_expire(&self) -> bool {
         self.has_expire_only.load(Ordering::Relaxed)
             && self.kernel.get().is_some_and(|kernel| !kernel.options.noexpire)
     }
 
     /// No path resolution that begins after this call uses a cached name of the inode.
-    pub(super) fn invalidate_names(self: &Arc<Self>, ino: InodeNo, is_dir: bool) {
+    pub fn invalidate_names(self: &Arc<Self>, ino: InodeNo, is_dir: bool) {
         if is_dir {
             self.inodes.names.mark_contended(ino);
         }
@@ -142,7 +192,7 @@ impl MountState {
         change(&self.inodes.names).into_iter().map(begin).collect()
     }
 
-    pub(super) fn lock_barrier(&self) -> MutexGuard<'_, ()> {
+    pub fn lock_barrier(&self) -> MutexGuard<'_, ()> {
         self.barrier.lock()
     }
 

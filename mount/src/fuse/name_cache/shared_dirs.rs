@@ -4,12 +4,12 @@
 //! they only decide a permission check that the master repeats. Recent attributes that allow the change then
 //! save the round trips.
 
+use super::NameCache;
 use super::syscall::Syscall;
 use crate::fuse::caller::Caller;
-use crate::fuse::state::MountState;
 use crate::id_map::IdMap;
 use dfs_proto::InodeNo;
-use dfs_proto::v1::{Attr, Kind};
+use dfs_proto::v1::{Attr, Cred, Kind};
 use parking_lot::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
@@ -29,7 +29,7 @@ impl SharedDirs {
     }
 }
 
-impl MountState {
+impl NameCache {
     /// Call before a directory's attributes are requested from the master. A quicker reply with the recent
     /// ones would make the kernel discard that reply.
     pub fn forget_shared(&self, dir: InodeNo) {
@@ -51,11 +51,11 @@ impl MountState {
 
     /// Recent attributes of a shared directory, if they suffice for the caller's system call. They must not
     /// be cached.
-    pub fn shared_attr(&self, dir: InodeNo, caller: Caller) -> Option<Attr> {
+    pub fn shared_attr(&self, dir: InodeNo, caller: Caller, cred: impl Fn() -> Cred) -> Option<Attr> {
         let (attr, _) = *self.shared_dirs.lock().get(&dir).filter(|(_, at)| at.elapsed() < RECENT)?;
         // Under a lease, or through a name in the kernel's cache, a lookup would not reach the master.
         // With `idmap`, the master may not repeat the check.
-        if self.idmap || self.client.is_leased(dir) || self.inodes.names.has_names_in(dir) {
+        if !caller.has_ids() || self.client.is_leased(dir) || self.inodes.names.has_names_in(dir) {
             return None;
         }
 
@@ -63,7 +63,7 @@ impl MountState {
             Syscall::ChangesNames | Syscall::Opens if caller.uid == 0 => true,
             // If the master refused the lookup of a subdirectory, the kernel would detach what is mounted on
             // it.
-            Syscall::ChangesNames => attr.nlink == 2 && attr.surely_lets_change_names(&caller.cred(self)),
+            Syscall::ChangesNames => attr.nlink == 2 && attr.surely_lets_change_names(&cred()),
             Syscall::Opens | Syscall::Other | Syscall::Unknown => false,
         };
         suffices.then_some(attr)
@@ -71,9 +71,15 @@ impl MountState {
 
     /// The same for a directory that a cached name refers to. In a sticky parent, its current owner would
     /// matter.
-    pub fn shared_entry(&self, parent: InodeNo, name: &[u8], caller: Caller) -> Option<Attr> {
+    pub fn shared_entry(
+        &self,
+        parent: InodeNo,
+        name: &[u8],
+        caller: Caller,
+        cred: impl Fn() -> Cred,
+    ) -> Option<Attr> {
         let known = self.client.known_name(parent, name).filter(|attr| attr.kind() == Kind::Dir)?;
         self.client.cached_attr(parent).filter(|(parent, _)| parent.mode & libc::S_ISVTX == 0)?;
-        self.shared_attr(InodeNo(known.ino), caller)
+        self.shared_attr(InodeNo(known.ino), caller, cred)
     }
 }

@@ -12,7 +12,7 @@
 //! If the helper fails, the old entry is invalidated instead. That detaches mounts below the directory, and
 //! has no effect while a program has a file open there.
 
-use crate::fuse::state::MountState;
+use super::NameCache;
 use crate::kernel_cache::notify::log_failure;
 use crate::kernel_cache::walks::{Lookup, WATCH};
 use dfs_proto::InodeNo;
@@ -49,7 +49,7 @@ impl Relocations {
     }
 }
 
-impl MountState {
+impl NameCache {
     /// Whether a lookup has found a directory that the kernel may hold under another parent.
     pub fn has_changed_parent(&self, lookup: &Lookup, found: &Attr) -> bool {
         found.kind() == Kind::Dir

@@ -10,11 +10,10 @@
 //! [may hold](crate::kernel_cache::walks) a name that the inode has lost. The kernel then resolves all names
 //! again, and a rename finds its source gone. Any other call succeeds in that retry.
 
-use crate::fuse::caller::Caller;
-use crate::fuse::state::MountState;
+use super::NameCache;
 use crate::kernel_cache::aliases::Alias;
 use crate::kernel_cache::walks::Lookup;
-use dfs_proto::v1::{Attr, ErrorCode, Kind};
+use dfs_proto::v1::{Attr, Cred, ErrorCode, Kind};
 use fuser::Errno;
 use std::time::{Duration, Instant};
 
@@ -22,8 +21,8 @@ use std::time::{Duration, Instant};
 const INVALIDATION_WAIT: Duration = Duration::from_millis(50);
 const PAUSE: Duration = Duration::from_millis(1);
 
-impl MountState {
-    /// Whether a lookup needs [`MountState::check_rename_race`] or [`MountState::prepare_relocation`].
+impl NameCache {
+    /// Whether a lookup needs [`NameCache::check_rename_race`] or [`NameCache::prepare_relocation`].
     pub fn is_moved(&self, lookup: &Lookup, found: &Attr) -> bool {
         !self.held_names(lookup, found).is_empty() || self.has_changed_parent(lookup, found)
     }
@@ -36,12 +35,12 @@ impl MountState {
         &self,
         lookup: &Lookup,
         found: &Attr,
-        caller: Caller,
+        cred: impl Fn() -> Cred,
     ) -> Result<(), Errno> {
         let has_links = found.kind() != Kind::Dir && found.nlink > 1;
         let mut links = Vec::new();
         for alias in self.held_names(lookup, found).iter().filter(|alias| has_links || lookup.holds(alias)) {
-            match self.client.lookup(&caller.reader(self), alias.dir, &alias.name).await {
+            match self.client.lookup(&cred(), alias.dir, &alias.name).await {
                 Ok(attr) if attr.ino == found.ino && has_links => {
                     self.inodes.aliases.verified(found, alias.key);
                     links.push(alias.key);

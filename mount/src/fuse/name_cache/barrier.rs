@@ -11,13 +11,13 @@
 //! and their request is then refused with ESTALE, on which the kernel resolves the path again. Any other
 //! stale name times out within a second.
 
-use super::names::SHORT_TTL;
+use super::NameCache;
+use super::SHORT_TTL;
 use super::syscall::Syscall;
-use crate::fuse::caller::Caller;
-use crate::fuse::state::MountState;
 use crate::kernel_cache::names::{DELIVERY_MAX, Progress, StaleName};
+use crate::kernel_cache::notify::log_failure;
 use dfs_proto::InodeNo;
-use dfs_proto::v1::ErrorCode;
+use dfs_proto::v1::{Cred, ErrorCode};
 use futures::future::join_all;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -29,14 +29,17 @@ const PAUSE: Duration = Duration::from_millis(5);
 /// How long it waits then, if its system call changes no names. Few such calls take the lock.
 const BLOCKED_MAX: Duration = Duration::from_secs(1);
 
-impl MountState {
+impl NameCache {
     /// Makes the kernel request a directory's attributes before it resolves another name in it. The caller
     /// holds the barrier lock.
     pub(super) fn raise_barrier(&self, dir: InodeNo) {
         // An invalidation also discards the replies in flight, and their threads would check the previous
         // mode.
-        if self.inodes.set_has_attr(dir, false) {
-            self.cache.invalidate_attr(dir);
+        if self.inodes.set_has_attr(dir, false)
+            && let (Some(kernel), Ok(node)) = (self.kernel.get(), self.inodes.node(dir))
+        {
+            self.inodes.attr_dropped(dir);
+            log_failure(kernel.invalidate_attr(node));
         }
     }
 
@@ -56,14 +59,14 @@ impl MountState {
         }
     }
 
-    /// Whether a GETATTR must call [`MountState::pass_barrier`].
+    /// Whether a GETATTR must call [`NameCache::pass_barrier`].
     pub fn has_barrier(&self, dir: InodeNo) -> bool {
         self.inodes.names.has_stale(dir)
     }
 
     /// Waits until the caller can use none of the directory's names that are stale now and have changed. The
     /// names' time-outs bound the wait.
-    pub async fn pass_barrier(&self, dir: InodeNo, caller: Caller) {
+    pub async fn pass_barrier(&self, dir: InodeNo, thread: u32, cred: impl Fn() -> Cred) {
         let names = &self.inodes.names;
         let Some((mut awaited, task)) = names.stale_in(dir) else { return };
         let mut progress = task.progress.subscribe();
@@ -77,7 +80,8 @@ impl MountState {
 
             if state != Progress::Running && !is_checked {
                 is_checked = true;
-                let checks = join_all(awaited.iter().map(|stale| self.is_unchanged(dir, stale, caller)));
+                let cred = cred();
+                let checks = join_all(awaited.iter().map(|stale| self.is_unchanged(dir, stale, &cred)));
                 let Ok(unchanged) = tokio::time::timeout_at(last_timeout.into(), checks).await else {
                     return;
                 };
@@ -88,11 +92,11 @@ impl MountState {
 
             // If no request holds the lock, this caller may.
             if state == Progress::Blocked && names.requests_in(dir).is_none() {
-                let wait_max = match Syscall::of(caller.thread) {
+                let wait_max = match Syscall::of(thread) {
                     Some(Syscall::ChangesNames) => {
                         let inos: Vec<_> = awaited.iter().map(|stale| stale.cached.ino).collect();
                         if inos.iter().all(|ino| self.inodes.is_file(*ino)) {
-                            return self.walks.let_pass(caller.thread, inos);
+                            return self.walks.let_pass(thread, inos);
                         }
                         SHORT_TTL + DELIVERY_MAX
                     }
@@ -116,11 +120,11 @@ impl MountState {
 
     /// Whether a stale name still refers to its inode. The owner must be the same too: the kernel decides by
     /// the owner from the last lookup who may change the inode.
-    async fn is_unchanged(&self, dir: InodeNo, stale: &StaleName, caller: Caller) -> bool {
+    async fn is_unchanged(&self, dir: InodeNo, stale: &StaleName, cred: &Cred) -> bool {
         if stale.is_changed {
             return false;
         }
-        match self.client.lookup(&caller.reader(self), dir, &stale.name).await {
+        match self.client.lookup(cred, dir, &stale.name).await {
             Ok(attr) if attr.ino == stale.cached.ino.get() => return attr.uid == stale.cached.owner,
             Ok(_) => {}
             Err(error) if matches!(error.code, ErrorCode::ErrorNotFound | ErrorCode::ErrorStale) => {}

@@ -1,19 +1,11 @@
 //! Kernel cache invalidation: the kernel's caches are valid only under the client's leases, so this runs
 //! before a lease is returned.
 //!
-//! * Names: those of the inode itself are invalidated ([`names`]). The names in a directory belong to their
+//! * Names: those of the inode itself are invalidated ([`super::name_cache`]). The names in a directory belong to their
 //!   own inodes.
 //! * Attributes: invalidated at once. If the inode's first reply is still in flight, the kernel does not know
 //!   the inode yet; the notification is repeated until the kernel knows or has forgotten it.
 //! * Pages: [invalidated](super::file_cache::pages), and written back if a mapping has changed them.
-
-mod barrier;
-mod names;
-pub mod relocation;
-pub mod shared_dirs;
-mod syscall;
-
-pub use names::LeasedName;
 
 use super::state::MountState;
 use crate::kernel_cache::notify::{NotifyOutcome, log_failure};
@@ -65,7 +57,7 @@ impl MountState {
         self.inodes.kernel_size(ino, KernelSize::mark_stale);
 
         let invalidate_attr = || {
-            let _barrier = known.is_dir.then(|| self.lock_barrier());
+            let _barrier = known.is_dir.then(|| self.names.lock_barrier());
             self.inodes.set_has_attr(ino, false);
             log_failure(kernel.invalidate_attr(node))
         };
@@ -77,7 +69,7 @@ impl MountState {
             tokio::time::sleep(PAUSE).await;
         }
 
-        self.invalidate_names(ino, known.is_dir);
+        self.names.invalidate_names(ino, known.is_dir);
         if known.is_dir
             && let Some(listed) = self.dirs.latest(|handle| handle.listed(ino))
             && let Some(left) = LISTING.checked_sub(listed.elapsed())
