@@ -267,7 +267,7 @@ impl SessionState {
                 "sessions expired repeatedly before the response arrived: the change may or may not have \
                  been made",
             );
-            self.async_meta.undo(&pending.request, &error, &mut outcome);
+            self.async_meta.undo(&pending, &error, &mut outcome);
             if let Some(reply) = pending.reply.take() {
                 outcome.completions.push(Completion {
                     reply,

@@ -509,7 +509,7 @@ impl SessionState {
         self.record_for_bids(&pending, result);
         match result {
             Err(error) if pending.pending_op.is_some() => {
-                self.async_meta.undo(&pending.request, error, outcome);
+                self.async_meta.undo(&pending, error, outcome);
                 self.spare_bystanders(&pending);
             }
             Err(_) => {}

@@ -12,7 +12,7 @@ use crate::async_meta::ordered_queue::{OrderedQueue, QueuePosition};
 use crate::async_meta::tracker::{self, OpTracker};
 use crate::journal::Journal;
 use crate::leases::{Kind, Leases};
-use dfs_proto::v1::{self, LeaseReturn, Request, mutation};
+use dfs_proto::v1::{self, LeaseReturn, mutation};
 use dfs_proto::{FsError, InodeNo};
 use lru::LruCache;
 use std::collections::{BTreeMap, VecDeque};
@@ -180,15 +180,13 @@ impl AsyncOps {
 
     /// Records that an acknowledged operation failed. Commits are left to the write path, which resends their
     /// data.
-    pub fn undo(&mut self, request: &Request, error: &FsError, outcome: &mut Outcome) {
+    pub fn undo(&mut self, pending: &PendingRequest, error: &FsError, outcome: &mut Outcome) {
+        let request = &pending.request;
         if let (Some(made), Some(change)) = (request.behind, change_in(request))
             && !matches!(change, mutation::Op::Commit(_))
         {
             let (touched, born) = tracker::touched(change, &made);
-            // The former holder learns it from its fence, and other users of the directory are not concerned.
-            // But a program makes sure of a rename or a removal by syncing the directory.
-            let takes_name = matches!(change, mutation::Op::Rename(_) | mutation::Op::Unlink(_));
-            let concerned = if request.fenced && !takes_name { &[] } else { &touched[..] };
+            let concerned = if pending.is_reported_by_fence() { &[] } else { &touched[..] };
             self.tracker.refused(concerned, born, error, Instant::now());
 
             if let Some(ino) =

@@ -241,7 +241,7 @@ impl SessionState {
                 for (place, pending) in self.async_meta.queue.give_up(place, relies) {
                     self.async_meta.tracker.ended(place);
                     self.finish_entry(&pending);
-                    self.async_meta.undo(&pending.request, &error, outcome);
+                    self.async_meta.undo(&pending, &error, outcome);
                     self.spare_bystanders(&pending);
                 }
             }

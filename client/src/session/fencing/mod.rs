@@ -125,6 +125,16 @@ impl PendingRequest {
         self.request.fenced |= self.is_stopped(&fencing.fences.holders);
     }
 
+    /// Whether the former holder learns of its refusal through a descriptor, so that other users of the file or
+    /// directory are not concerned. A program makes sure of other changes by a sync.
+    pub fn is_reported_by_fence(&self) -> bool {
+        match change_in(&self.request) {
+            Some(mutation::Op::Rename(_) | mutation::Op::Unlink(_)) => false,
+            Some(mutation::Op::Create(create)) if !create.exclusive => self.request.fenced,
+            _ => self.request.fenced && self.fence.as_ref().is_some_and(Fence::is_raised),
+        }
+    }
+
     fn is_stopped(&self, holders: &Holders) -> bool {
         self.call.as_ref().is_some_and(|call| holders.stops(call))
     }

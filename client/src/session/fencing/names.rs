@@ -78,7 +78,8 @@ impl Bid {
         let key = |time: Option<Timestamp>| time.map(|time| time.key());
         let has_foreign_removal =
             |dir: &Attr| key(dir.ctime) > key(self.made) && turnover(dir) >= self.turnover + REMOVAL;
-        self.release.is_none() && dir.is_some_and(has_foreign_removal)
+        // In a directory that was removed, the replay fails with the true cause.
+        self.release.is_none() && dir.is_some_and(|dir| dir.nlink > 0 && has_foreign_removal(dir))
     }
 
     fn lock(&self) -> LockKey {

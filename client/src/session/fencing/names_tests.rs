@@ -20,7 +20,14 @@ fn at(seconds: i64) -> Option<Timestamp> {
 /// The directory before the bid, after other clients have added and removed so many names.
 fn dir(added: u64, removed: u64) -> Attr {
     let ctime = at(if added + removed == 0 { 1 } else { 40 });
-    Attr { ino: DIR, version: 10 + added + removed, size: 4 + added - removed, ctime, ..Attr::default() }
+    Attr {
+        ino: DIR,
+        version: 10 + added + removed,
+        size: 4 + added - removed,
+        nlink: 2,
+        ctime,
+        ..Attr::default()
+    }
 }
 
 fn connect(state: &mut SessionState, session: u64) {
@@ -104,6 +111,7 @@ fn a_name_is_lost_only_if_another_client_has_it_or_may_have_had_it() {
     assert!(is_lost(Some(FOREIGN), dir(1, 0)));
     assert!(is_lost(None, dir(1, 1)));
     assert!(!is_lost(None, dir(0, 0)));
+    assert!(!is_lost(None, Attr { nlink: 0, ..dir(0, 4) }));
     assert!(!is_lost(None, dir(50, 0)), "others have only added names");
     assert!(!is_lost(Some(LOCK), dir(5, 5)), "only the answer was lost");
 }
@@ -124,6 +132,14 @@ fn a_lost_name_stops_the_shell_of_the_command_that_added_it() {
     let errors = &mut state.async_meta.tracker.deferred_errors;
     assert!(errors.lets_change(DIR) && errors.since(0).is_ok(), "other programs go on");
     assert!(errors.report_to_sync(Some(DIR)).is_err());
+}
+
+#[test]
+fn a_sync_of_the_directory_reports_a_lost_name() {
+    let mut state = with_bid();
+    let requests = replay(&mut state, Some(FOREIGN), dir(1, 0));
+    answer(&mut state, &requests[0], Err(ErrorCode::ErrorIo));
+    assert!(state.async_meta.tracker.deferred_errors.report_to_sync(Some(DIR)).is_err());
 }
 
 #[test]
