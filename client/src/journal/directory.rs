@@ -10,6 +10,7 @@
 use super::error::JournalError;
 use super::record::Owner;
 use crate::private_dir::{self, PrivateDirError};
+use dfs_proto::checksum::crc32c;
 use dfs_proto::encryption::derive;
 use rustix::fs::{self, AtFlags, Mode, OFlags};
 use rustix::io::Errno;
@@ -23,9 +24,20 @@ use std::time::Duration;
 /// An empty journal tells a recovering mount that nothing was lost. After this time no such mount waits.
 const EMPTY_KEPT: Duration = Duration::from_hours(24);
 
-/// Tells a journal from all others.
+/// Tells a journal from all others. Its upper half is a hash of the mount point. It is never 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JournalId(pub u64);
+
+impl JournalId {
+    pub(crate) fn new(mount_point: Option<&Path>, random: u64) -> Self {
+        let place = mount_point.map_or(0, |path| crc32c(path.as_os_str().as_encoded_bytes()));
+        Self(u64::from(place) << 32 | (random >> 32).max(1))
+    }
+
+    pub(crate) fn is_of(self, mount_point: Option<&Path>) -> bool {
+        self.0 >> 32 == Self::new(mount_point, 0).0 >> 32
+    }
+}
 
 /// The beginning of the names of an owner's journals. It omits the history, so that a journal from before a
 /// restore is found and reported.
@@ -144,7 +156,7 @@ impl Drop for ReplayLock {
     }
 }
 
-/// A journal's directory, which this process has locked.
+/// A journal's directory.
 pub(crate) struct JournalDir {
     store: Arc<Store>,
     handle: File,
@@ -170,16 +182,19 @@ impl JournalDir {
         Ok(Self { store: Arc::clone(store), handle, name, id })
     }
 
-    /// None: its mount lives, or has just removed it.
-    pub fn take(store: &Arc<Store>, owner: &Owner, id: JournalId) -> io::Result<Option<Self>> {
+    /// Does not lock it. None: it has been removed.
+    pub fn open(store: &Arc<Store>, owner: &Owner, id: JournalId) -> io::Result<Option<Self>> {
         let name = Self::name(owner, id);
-        let handle = match open_in(&store.handle, &name, OFlags::DIRECTORY) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            opened => opened?,
-        };
+        match open_in(&store.handle, &name, OFlags::DIRECTORY) {
+            Ok(handle) => Ok(Some(Self { store: Arc::clone(store), handle, name, id })),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
 
-        let dir = Self { store: Arc::clone(store), handle, name, id };
-        if try_lock(&dir.handle)? && !dir.is_removed() { Ok(Some(dir)) } else { Ok(None) }
+    /// False: another process has it, or has removed it.
+    pub fn try_lock(&self) -> io::Result<bool> {
+        Ok(try_lock(&self.handle)? && !self.is_removed())
     }
 
     pub fn path(&self) -> PathBuf {
@@ -195,6 +210,10 @@ impl JournalDir {
         let mut numbers: Vec<u64> = names_in(&self.handle)?.iter().flat_map(|name| name.parse()).collect();
         numbers.sort_unstable();
         Ok(numbers)
+    }
+
+    pub fn has_segments(&self) -> bool {
+        self.segments().is_ok_and(|numbers| !numbers.is_empty())
     }
 
     pub fn read_segment(&self, number: u64) -> io::Result<Vec<u8>> {

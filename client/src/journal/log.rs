@@ -78,8 +78,7 @@ impl Log {
         let mut first_error = None;
         for parent in &config.parents {
             let store = Store::create(parent, config.mount_point.as_deref());
-            // 0 stands for no journal in the crash table.
-            let id = JournalId(env.random().max(1));
+            let id = JournalId::new(config.mount_point.as_deref(), env.random());
             match store.and_then(|store| JournalDir::create(&store, owner, id)) {
                 Ok(dir) => return Ok(dir),
                 Err(error) => first_error = first_error.or(Some(error)),

@@ -46,7 +46,8 @@ fn orphans(settings: &Settings) -> Vec<Orphan> {
     let store = Store::open(&settings.config.parents[0], None).expect("usable").expect("it exists");
     let ids = store.journals_of(&settings.owner).expect("listed");
     let dirs =
-        ids.into_iter().filter_map(|id| JournalDir::take(&store, &settings.owner, id).expect("opened"));
+        ids.into_iter().filter_map(|id| JournalDir::open(&store, &settings.owner, id).expect("opened"));
+    let dirs = dirs.filter(|dir| dir.try_lock().expect("a local file system"));
     dirs.map(|dir| Orphan::read(dir, settings.clone()).expect("readable")).collect()
 }
 

@@ -8,7 +8,7 @@ import subprocess
 import pytest
 
 from harness import calls
-from harness.basics import detach, has_ended, run, wait_for
+from harness.basics import detach, freeze, has_ended, run, wait_for
 
 from . import programs, segments
 from .conftest import DAEMON, MASTER
@@ -106,6 +106,22 @@ def test_a_mount_that_is_stopped_during_an_outage_leaves_its_changes_to_the_next
 
     machine.continue_server()
     machine.mount("norecover")
+    check_copied(machine, name)
+
+
+def test_a_mount_replays_the_journal_of_a_predecessor_that_outlived_its_start(cluster, machine):
+    machine.mount()
+    name = machine.leave_unstored()
+    old = cluster.pid("own")
+    freeze(old)
+    (cluster.home / "run/own.pid").unlink()
+    detach(machine.top)
+    machine.continue_server()
+    machine.mount()
+    assert "replay" not in machine.log()
+
+    os.kill(old, signal.SIGKILL)
+    wait_for("the journal is replayed", lambda: "replayed a journal" in machine.log())
     check_copied(machine, name)
 
 

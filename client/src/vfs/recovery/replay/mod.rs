@@ -1,6 +1,6 @@
 //! Replays the journals that ended mounts of this identity have left on this machine.
 //!
-//! Each journal gets a session of its own, and these steps:
+//! `search.rs` finds them. Each gets a session of its own, and these steps:
 //!
 //! 1. Ask the masters which of the operations that were sent they have applied (`changes.rs`). They answer
 //!    once the old session has ended, so the answer is final.
@@ -14,91 +14,27 @@ mod changes;
 mod conflicts;
 mod files;
 mod plan;
+mod search;
 
 use crate::ClientConfig;
 use crate::journal::backlog::{Backlog, Entry};
-use crate::journal::directory::{JournalDir, Store};
+use crate::journal::directory::JournalDir;
 use crate::journal::error::JournalError;
 use crate::journal::orphan::Orphan;
 use crate::journal::record::EntryId;
-use crate::journal::{Journal, JournalId, Settings};
+use crate::journal::{Journal, Settings};
 use crate::session::Session;
 use crate::vfs::Client;
 use dfs_proto::v1::{EarlierSession, ErrorCode, mutation};
 use dfs_proto::{FsError, FsResult, InodeNo};
-use futures::future::BoxFuture;
 use std::collections::{BTreeMap, HashSet};
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 
-/// How often the client checks whether another process still replays.
-const LOCK_POLL: Duration = Duration::from_millis(100);
 /// How many files are written together. They share their syncs and log entries.
 const FILES_AT_ONCE: usize = 64;
 
 impl Client {
-    /// Replays the journals that ended mounts have left, and logs whatever stands against that. It waits for
-    /// the cluster without a limit. Returns whether `own` was among them, and the cluster now has every change
-    /// that it recorded.
-    ///
-    /// `own`: the journal of the crashed process that this one continues. The emptied journals of other
-    /// processes then stay, because their successors look for them too.
-    pub fn replay_journals(&self, own: Option<JournalId>) -> BoxFuture<'static, bool> {
-        let client = self.clone();
-        Box::pin(async move {
-            let Some(journaling) = client.inner.recovery.journaling.get() else { return false };
-            let mut is_restored = false;
-            for store in &journaling.stores {
-                match client.replay_store(store, &journaling.settings, own).await {
-                    Ok(has_own) => is_restored |= has_own,
-                    Err(error) => {
-                        tracing::error!(path = %store.path().display(), %error, "cannot read the journals")
-                    }
-                }
-            }
-            is_restored
-        })
-    }
-
-    async fn replay_store(
-        &self,
-        store: &Arc<Store>,
-        settings: &Settings,
-        own: Option<JournalId>,
-    ) -> Result<bool, JournalError> {
-        store.remove_old_and_empty()?;
-        let mut ids = store.journals_of(&settings.owner)?;
-        ids.retain(|id| Some(*id) != self.journal_id());
-        if ids.is_empty() {
-            return Ok(false);
-        }
-
-        // Without this lock, a journal under replay would look like that of a living mount.
-        let _lock = loop {
-            match store.lock_for_replay(&settings.owner) {
-                Ok(None) => tokio::time::sleep(LOCK_POLL).await,
-                // A full disk is no reason to lose data. The journal's own lock prevents a second replay.
-                locked => break locked.ok(),
-            }
-        };
-
-        let mut is_restored = false;
-        for id in ids {
-            let Some(dir) = JournalDir::take(store, &settings.owner, id)? else { continue };
-            let path = dir.path();
-            let stays = own.is_some_and(|own| own != id);
-            match self.replay_journal(dir, settings, stays).await {
-                Ok(is_complete) => is_restored |= is_complete && own == Some(id),
-                Err(error) => {
-                    tracing::error!(path = %path.display(), %error, "cannot replay a journal; it is kept");
-                }
-            }
-        }
-
-        Ok(is_restored)
-    }
-
     /// Returns whether everything was restored. `stays`: if so, its empty directory is kept.
     async fn replay_journal(
         &self,
