@@ -35,7 +35,7 @@ FULL_ONLY |= {"console/long_export"}
 # It creates a million files.
 FULL_ONLY |= {"mount/memory"}
 # The tests of these parts mostly wait, so this many run at once.
-WORKERS = {"faults/outages": 12, "faults/old_mounts": 3}
+WORKERS = {"faults/outages": 12, "faults/old_mounts": 3, "journal/replay": 5, "journal/safety": 3}
 # In the gate this part has only one test.
 FULL_WORKERS = WORKERS | {"mirror/site_loss": 4}
 FULL_TIMEOUTS = {
