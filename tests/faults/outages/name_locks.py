@@ -43,3 +43,11 @@ def take_at(signal, kind, directory):
         os.utime(f"{directory}/busy")
         time.sleep(0.01)
     take(kind, directory)
+
+
+def take_behind_data(kind, directory):
+    """The rename waits for the file's data, and the lock's name behind it."""
+    draft = os.open(f"{directory}/draft", os.O_WRONLY | os.O_CREAT)
+    os.write(draft, b"earlier")
+    os.rename(f"{directory}/draft", f"{directory}/published")
+    take(kind, directory)

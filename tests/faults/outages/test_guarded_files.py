@@ -235,3 +235,22 @@ def test_a_name_that_no_other_client_can_have_had_is_kept(cluster):
     holder(os.fsync, data)
     holder(name_locks.release, "O_EXCL", directory)
     assert other(read_file, f"{directory}/data") == b"valid" + OLD[5:]
+
+
+def test_a_name_that_waits_behind_data_is_lost_with_the_revoked_lease(cluster):
+    cluster.start()
+    mount = cluster.mount("soft")
+    other = cluster.mount().actor()
+    holder = mount.actor()
+    holder(os.mkdir, "dir")
+    data = holder(create, "dir/data", OLD)
+    for _ in range(3):
+        take_and_release(holder, "mkdir", "dir")
+
+    with cut(mount, cluster.chunkds):
+        holder(name_locks.take_behind_data, "mkdir", "dir")
+        take_and_release(other, "mkdir", "dir")
+
+    wait_for("the name is lost", lambda: "a lock was lost" in mount.log.read_text())
+    assert_stopped(holder, "dir", data)
+    assert other(read_file, "dir/published") == b"earlier"
