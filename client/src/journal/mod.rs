@@ -63,7 +63,7 @@ pub(crate) struct Settings {
 
 /// Tells the states of a file's buffer apart.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Stamp {
+pub struct Stamp {
     /// The number of the last write, among all changes that the client has buffered.
     pub write: u64,
     /// The number of the last change of attributes.

@@ -7,6 +7,7 @@ import pytest
 from harness import calls
 from harness.basics import is_stopped, run, wait_for
 
+from ..callers.mounts import AS_USER, USER, Mount, provide_fuse_device
 from . import programs
 from .conftest import DAEMON, MASTER
 from .programs import SECRET
@@ -44,6 +45,17 @@ def test_it_is_private_and_has_plaintext_only_if_the_cluster_has(cluster, machin
         cluster.dfs("keys", "rotate")
     machine.mount()
     assert machine.contents(name)["dir/a"] == SECRET
+
+
+def test_an_ordinary_users_mount_has_a_journal_of_its_own(cluster):
+    provide_fuse_device(cluster)
+    mount = Mount(cluster, AS_USER)
+    try:
+        (journal,) = mount.path.parent.glob(f"dfs/dfs-journal-{USER}/*")
+        assert (journal.stat().st_uid, journal.stat().st_mode & 0o777) == (USER, 0o700)
+    finally:
+        mount.close()
+    assert not journal.exists()
 
 
 @pytest.mark.parametrize("fault", ["full", "no directory", "not private"])

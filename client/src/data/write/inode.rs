@@ -122,7 +122,7 @@ pub struct Inode<P = PoolPolicy> {
     pub told_write: Option<FsError>,
     /// When it last made progress: its first write, or a commit.
     pub progress_at: Duration,
-    pub(crate) stamp: Stamp,
+    pub stamp: Stamp,
 }
 
 impl<P: PoolKey> Inode<P> {
