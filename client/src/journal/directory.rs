@@ -31,7 +31,7 @@ pub struct JournalId(pub u64);
 impl JournalId {
     pub(crate) fn new(mount_point: Option<&Path>, random: u64) -> Self {
         let place = mount_point.map_or(0, |path| crc32c(path.as_os_str().as_encoded_bytes()));
-        Self(u64::from(place) << 32 | (random >> 32).max(1))
+        Self((u64::from(place) << 32) | (random >> 32).max(1))
     }
 
     pub(crate) fn is_of(self, mount_point: Option<&Path>) -> bool {

@@ -64,7 +64,9 @@ impl Replay {
         let (mut dir, name) = name.unwrap_or_else(|| (root.get(), format!("inode-{ino}").into()));
         let mut path = format!("/{}", String::from_utf8_lossy(&name));
         let mut places = Vec::new();
-        while let Some(known) = self.backlog.names.get(&dir).filter(|_| places.len() < DEPTH_MAX) {
+        while places.len() < DEPTH_MAX
+            && let Some(known) = self.backlog.names.get(&dir)
+        {
             path.insert_str(0, &format!("/{}", String::from_utf8_lossy(&known.name)));
             places.push(self.ino(dir));
             dir = known.parent;

@@ -94,7 +94,7 @@ impl Search {
         while dir.has_segments() {
             sleep(PREDECESSOR_POLL).await;
             let _lock = self.lock().await;
-            if dir.try_lock().is_ok_and(|is_locked| is_locked) {
+            if dir.try_lock().unwrap_or(false) {
                 self.replay(dir).await;
                 return;
             }
