@@ -13,13 +13,13 @@ class Recorder:
         with open(self.path, "a") as file:
             file.write(json.dumps([time.monotonic(), kind, value]) + "\n")
 
-    def busy(self):
-        """Marks the middle of some work. If a fault is aimed at this worker, waits until it has begun."""
+    def busy(self, meanwhile=lambda: time.sleep(0.005)):
+        """Marks the middle of some work. If a fault is aimed at this worker, repeats `meanwhile` until it has begun."""
         request = self.path.with_suffix(".hold")
         if request.exists():
             self.add("held")
         while request.exists():
-            time.sleep(0.005)
+            meanwhile()
 
     def acknowledged(self, value):
         self.add("acknowledged", value)

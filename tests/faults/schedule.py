@@ -5,7 +5,7 @@ import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor, as_completed
-from contextlib import ExitStack, nullcontext
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 
 from harness import faults
@@ -91,10 +91,16 @@ class Schedule:
             self._log(f"end of {name}")
             self.fired.append(fault)
 
+    @contextmanager
     def _aim(self, fault, victim):
-        if fault.lane != "mounts":
-            return nullcontext()
-        return victim.workers[fault.aim % len(victim.workers)].held(AIM_SECONDS)
+        with ExitStack() as holds:
+            if fault.lane == "mounts":
+                targets = [victim.workers[fault.aim % len(victim.workers)]]
+                if fault.inject is faults.kill:
+                    targets += [worker for worker in victim.workers if worker.program.meets_every_kill]
+                for worker in dict.fromkeys(targets):
+                    holds.enter_context(worker.held(AIM_SECONDS))
+            yield
 
     def _victims(self, fault):
         nodes = getattr(self.cluster, fault.lane)

@@ -15,6 +15,7 @@ def body_of(file):
 
 class ClosedFiles(Program):
     name = "closed"
+    meets_every_kill = True
 
     def prepare(self):
         pass
@@ -25,7 +26,7 @@ class ClosedFiles(Program):
         own.mkdir(exist_ok=True)
         for _ in range(self.random.randint(1, 5)):
             self.write(own, next(self.ids))
-        self.record.busy()
+        self.record.busy(lambda: self.write(own, next(self.ids)))
 
     def write(self, directory, file):
         (directory / file).write_bytes(body_of(file))

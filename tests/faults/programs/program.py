@@ -26,6 +26,8 @@ class Program(abc.ABC):
     errors = (OSError, CommandError)
     # Only a lost lock may fail a step on the hard mount.
     takes_locks = False
+    # Whether each kill of a mount is aimed at it, beside the worker that the schedule selects.
+    meets_every_kill = False
     # The mean time between steps, which limits the load.
     rest_seconds = 1
 
