@@ -40,6 +40,7 @@ impl dfs_client::Kernel for Invalidator {
         let fs = self.0.upgrade();
         async move {
             if let Some(fs) = fs {
+                fs.cache.record_recall(ino);
                 fs.cache.write_back_mapped_pages(ino).await;
             }
         }
@@ -52,6 +53,7 @@ impl MountState {
         let (Some(kernel), Ok(node)) = (self.kernel.get(), self.inodes.node(ino)) else { return };
         let Some(known) = self.inodes.known(ino) else { return };
         let began = Instant::now();
+        self.cache.record_recall(ino);
         self.inodes.attr_dropped(ino);
         self.inodes.rights_changed(ino);
         self.inodes.kernel_size(ino, KernelSize::mark_stale);

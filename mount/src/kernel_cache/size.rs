@@ -34,6 +34,8 @@ pub struct KernelSize {
     /// Another client may have truncated it.
     may_be_larger: bool,
     truncation: Option<Truncation>,
+    /// This thread is about to add the length of its append to a size that was too large.
+    misplaced_append: Option<u32>,
     /// The mode, owner and group that were reported last.
     rights: Option<[u32; 3]>,
     /// Another client may have changed them since a helper has stored them.
@@ -50,6 +52,7 @@ impl Default for KernelSize {
             may_be_smaller: false,
             may_be_larger: false,
             truncation: None,
+            misplaced_append: None,
             rights: None,
             may_have_other_rights: false,
             rights_state: RightsState::Stored,
@@ -139,8 +142,20 @@ impl KernelSize {
         self.mark_stale();
     }
 
-    /// A new request from a thread proves that it has completed its truncation.
+    /// The kernel assumes that a thread's append ends at `end`, but the file's end was elsewhere.
+    pub fn append_misplaced(&mut self, thread: u32, end: u64) {
+        self.may_rise_to(end);
+        self.mark_stale();
+        self.misplaced_append = Some(thread);
+    }
+
+    pub fn appends_completed(&mut self) {
+        self.misplaced_append = None;
+    }
+
+    /// A new request from a thread proves that it has completed its truncation or its append.
     pub fn saw_request(&mut self, thread: u32) {
+        self.misplaced_append.take_if(|appender| *appender == thread);
         if let Some(truncation) = self.truncation.take_if(|truncation| truncation.thread == thread) {
             self.largest = truncation.largest;
         }
@@ -163,7 +178,7 @@ impl KernelSize {
         if self.rights == Some(rights_of(attr)) {
             self.rights_state = RightsState::Stored;
         }
-        if is_leased {
+        if is_leased && self.misplaced_append.is_none() {
             self.may_have_other_rights = false;
             self.may_be_larger = false;
             self.largest = attr.size;
@@ -175,6 +190,12 @@ impl KernelSize {
         self.may_be_larger = false;
         self.truncation = None;
         self.rights_state = RightsState::Stored;
+    }
+
+    /// Whether the kernel's size may be wrong in either direction.
+    #[must_use]
+    pub fn is_in_doubt(&self) -> bool {
+        self.may_be_smaller || self.may_be_larger || self.truncation.is_some()
     }
 
     /// Whether the kernel may have missed any change by another client.
@@ -196,8 +217,8 @@ impl KernelSize {
     }
 
     #[must_use]
-    pub fn is_being_truncated(&self) -> bool {
-        self.truncation.is_some()
+    pub fn truncating_thread(&self) -> Option<u32> {
+        self.truncation.map(|truncation| truncation.thread)
     }
 
     #[must_use]
@@ -269,6 +290,18 @@ mod tests {
         size.saw_request(7);
         assert!(!size.may_exceed(20));
         assert_eq!(size.largest(), 20);
+    }
+
+    #[test]
+    fn a_misplaced_append_can_undo_the_work_of_a_helper() {
+        let mut size = KernelSize::default();
+        size.append_misplaced(7, 100);
+        size.stored(&sized(10), true);
+        assert!(size.may_exceed(10));
+
+        size.saw_request(7);
+        size.stored(&sized(10), true);
+        assert!(!size.may_exceed(10));
     }
 
     #[test]

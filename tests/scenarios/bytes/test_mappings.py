@@ -8,6 +8,7 @@ import os
 import random
 import shutil
 import sqlite3
+import struct
 import subprocess
 
 import pytest
@@ -125,6 +126,25 @@ def test_a_mapping_follows_growth(paths, call, is_touched):
         else:
             getattr(fcntl, call)(file, fcntl.LOCK_SH)
             assert has_new_page()
+
+
+def test_a_truncation_beside_a_mapping_leaves_the_exact_size(paths):
+    with open(paths[0], "w+b", buffering=0) as file:
+        file.write(b"a" * PAGE)
+        with mmap.mmap(file.fileno(), 0) as mapping:
+            mapping[0] = ord("b")
+            file.truncate(100)
+            os.pwritev(file.fileno(), [b"c"], 0, os.RWF_APPEND)
+    assert paths[1].read_bytes() == b"b" + b"a" * 99 + b"c"
+
+
+def test_a_write_ends_a_capability_that_another_mount_has_set(paths):
+    capability = struct.pack("<5I", 0x02000000, 1 << 10, 0, 0, 0)
+    with open(paths[0], "wb", buffering=0) as file:
+        file.write(b"old")
+        os.setxattr(paths[1], "security.capability", capability)
+        file.write(b"new")
+    assert os.listxattr(paths[1]) == []
 
 
 def test_sqlite_in_wal_mode_loses_no_commit(paths):

@@ -9,19 +9,22 @@
 //!   they may hold appended data, or a mapping's changes.
 //!
 //! So where it matters, the kernel gets the values before the reply. A notification raises the size, and
-//! touches no page. Only a [helper process](super::helper) can lower it, or store a mode and an owner.
+//! changes no data. Only a [helper process](super::helper) can lower it, or store a mode and an owner. If the
+//! kernel may still have another size for a file with pages, it is made to discard the reply.
 
 use super::FileCache;
 use super::open_inodes::OpenInode;
 use crate::kernel_cache::notify::log_failure;
 use crate::kernel_cache::size::{KernelSize, RightsState};
+use crate::procfs;
+use dfs_client::leases::LeasePin;
 use dfs_proto::v1::{Attr, Kind};
 use dfs_proto::{FsResult, InodeNo};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-/// How long the size stays unraised for a write that waits for the cluster.
+/// How long the size stays unraised for a cached append, whose pages may be at the wrong place.
 const WRITE_WAIT: Duration = Duration::from_secs(1);
 
 /// What the caller of a request does with the attributes.
@@ -33,10 +36,11 @@ pub enum Use {
     StoredSize,
 }
 
-/// Holds the lease that a reply has waited for. It must live until the reply is sent.
+/// Ends the reservation of the lease that a reply has waited for. It must live until the reply is sent.
 pub struct Settled {
     cache: Arc<FileCache>,
     ino: InodeNo,
+    _pin: Option<LeasePin>,
 }
 
 impl Drop for Settled {
@@ -49,17 +53,14 @@ impl FileCache {
     /// Whether the reply to a thread needs [`FileCache::settle`] first.
     pub fn is_unsettled(&self, thread: u32, attr: &Attr, purpose: Use) -> bool {
         let Some(open) = self.open_file(attr) else { return false };
-        let uses_size = purpose == Use::StoredSize;
-        let differs = || {
-            let may_be_below = self.inodes.kernel_size(open.ino, |size| size.may_be_below(attr.size));
-            may_be_below || self.must_lower_size(&open, attr.size)
-        };
+        if self.is_helper(thread) {
+            return open.may_be_mapped_for_writing();
+        }
 
-        let is_needed = (uses_size && self.is_size_stale(open.ino))
-            || (uses_size && self.must_lower_size(&open, attr.size))
-            || (open.has_pages() && differs())
-            || self.may_discard_rights(&open, attr);
-        is_needed && !self.helpers.owns(thread)
+        let lacks_size = || self.is_size_stale(open.ino) || self.must_lower_size(&open, attr.size);
+        (purpose == Use::StoredSize && lacks_size())
+            || self.may_cut_pages(&open, attr.size)
+            || self.may_discard_rights(&open, attr)
     }
 
     /// Call before a thread receives the attributes of an inode. Returns those to report. None: the inode is
@@ -71,13 +72,22 @@ impl FileCache {
         purpose: Use,
     ) -> Option<(FsResult<Attr>, Settled)> {
         let open = self.open.get(ino)?;
+        let is_helper = self.is_helper(thread);
+        let mut pin = None;
+        if is_helper && open.may_be_mapped_for_writing() {
+            // The helper may wait for a fill, and that for the write lease, behind a client that waits for the
+            // helper's pin.
+            pin = Box::pin(self.client.pin_write_lease(ino)).await.ok();
+        }
+
+        let settled = Settled { cache: Arc::clone(self), ino, _pin: pin };
 
         // Under a lease, no size that the kernel stores predates the last write elsewhere.
-        let settled = Settled { cache: Arc::clone(self), ino };
         self.client.read_lease(ino).await;
         let mut result = self.client.getattr(ino).await;
 
         if let Ok(attr) = &result
+            && !is_helper
             && self.is_unsettled(thread, attr, purpose)
         {
             result = Box::pin(self.correct(&open, *attr, purpose)).await;
@@ -91,18 +101,39 @@ impl FileCache {
         mut attr: Attr,
         purpose: Use,
     ) -> FsResult<Attr> {
-        let needs_size = purpose == Use::StoredSize || open.has_pages();
-        let must_lower = needs_size && self.must_lower_size(open, attr.size);
+        let uses_size = purpose == Use::StoredSize;
+        if uses_size {
+            // A seek holds the inode's lock.
+            self.inodes.kernel_size(open.ino, KernelSize::appends_completed);
+        }
 
-        // A raise also discards the replies to permission checks.
+        let must_lower =
+            (uses_size || open.has_cached_descriptors()) && self.must_lower_size(open, attr.size);
+        // A discarded reply would leave a permission check with the old rights.
         if must_lower || self.has_new_rights(&attr) {
             self.store(open).await;
             attr = self.client.getattr(open.ino).await?;
         }
-        if needs_size {
+        if uses_size || open.has_pages() {
             self.raise_size(open, &attr).await;
         }
+
+        // A seek and a cached read have nothing but this reply if the helper has failed.
+        let needs_reply = uses_size && !open.may_be_mapped_for_writing();
+        if !needs_reply && !open.has_cached_descriptors() && self.may_cut_pages(open, attr.size) {
+            self.invalidate_attr(open.ino);
+        }
         Ok(attr)
+    }
+
+    /// Whether a reply with this size could make its thread drop or zero pages.
+    fn may_cut_pages(&self, open: &OpenInode, size: u64) -> bool {
+        let may_be_below = || self.inodes.kernel_size(open.ino, |known| known.may_be_below(size));
+        open.has_pages() && (may_be_below() || self.must_lower_size(open, size))
+    }
+
+    pub(super) fn is_helper(&self, thread: u32) -> bool {
+        self.helpers.are_storing() && self.helpers.owns(thread)
     }
 
     /// Records that a thread is about to receive attributes, which the kernel may cache for `ttl`.
@@ -134,8 +165,20 @@ impl FileCache {
         let current = self.client.attr_at_once(ino).map(|(current, _)| current.size);
         let size = current.unwrap_or(attr.size);
 
+        // A thread that has truncated the file by name may never come back.
+        let truncating = self.inodes.kernel_size(ino, |known| known.truncating_thread());
+        if let Some(thread) =
+            truncating.filter(|thread| *thread != 0 && procfs::main_thread(*thread).is_none())
+        {
+            self.inodes.kernel_size(ino, |known| known.saw_request(thread));
+        }
+
         if self.inodes.kernel_size(ino, |known| known.may_be_below(size)) {
-            let Ok(_no_writes) = tokio::time::timeout(WRITE_WAIT, open.fills.read()).await else { return };
+            let _no_appends = if open.has_cached_writers() {
+                tokio::time::timeout(WRITE_WAIT, open.fills.read()).await.ok()
+            } else {
+                None
+            };
             self.notify_size(ino, size).await;
         }
 
@@ -211,7 +254,7 @@ impl FileCache {
     pub(super) fn must_lower_size(&self, open: &OpenInode, size: u64) -> bool {
         let known = self.inodes.kernel_size(open.ino, |known| *known);
         let has_had_time = || self.inodes.has_settled_at(open.ino, size) && !self.may_discard_replies(open);
-        known.may_exceed(size) && (known.is_being_truncated() || !has_had_time())
+        known.may_exceed(size) && (known.truncating_thread().is_some() || !has_had_time())
     }
 
     /// Whether a local write may make the kernel discard another client's new mode or owner. A permission

@@ -16,6 +16,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
+use tokio::sync::RwLockReadGuard;
 
 /// How often a fill tries to get a read lease, and to lower the size, before it does without.
 const ATTEMPTS: usize = 4;
@@ -53,20 +54,21 @@ impl FileCache {
 
         for attempt in 0.. {
             let is_patient = attempt < ATTEMPTS;
-            let lease = match self.lease_for_fill(open, attempt).await {
+            let mut lease = match self.lease_for_fill(open, attempt).await {
                 Ok(lease) => lease,
                 Err(error) => return reply(Err(error)),
             };
             self.prepare_size(open, range.end, is_patient).await;
 
             // A first attempt delays no write while it waits for the data.
-            let early_gate = if attempt > 0 { Some(open.fills.read().await) } else { None };
+            let early_gate =
+                if attempt > 0 { Some(self.wait_for_writes(open, &mut lease).await) } else { None };
             self.requests.restart_read(ino, id);
             let writes_before = open.buffered.load(SeqCst);
             let read = self.client.read(file, range.start, length).await;
             let gate = match early_gate {
                 Some(gate) => gate,
-                None => open.fills.read().await,
+                None => self.wait_for_writes(open, &mut lease).await,
             };
             self.client.has_read(ino);
             let Ok(bytes) = read else { return reply(read) };
@@ -133,10 +135,26 @@ impl FileCache {
         Ok(FillLease { term, pin })
     }
 
+    async fn wait_for_writes<'o>(
+        &self,
+        open: &'o OpenInode,
+        lease: &mut FillLease,
+    ) -> RwLockReadGuard<'o, ()> {
+        if let Ok(gate) = open.fills.try_read() {
+            return gate;
+        }
+
+        if !self.client.has_write_lease(open.ino) {
+            // The write may be queued for the lease, behind a client that waits for this pin.
+            lease.pin = None;
+        }
+        open.fills.read().await
+    }
+
     /// Gives the kernel the file's size before it gets pages up to `end`. It pads a short fill with zeroes
     /// up to its own size, and cuts a write-back there.
     async fn prepare_size(self: &Arc<Self>, open: &Arc<OpenInode>, end: u64, may_lower: bool) {
-        if !self.inodes.kernel_size(open.ino, |size| size.may_be_smaller() || size.may_exceed(0)) {
+        if !self.inodes.kernel_size(open.ino, |size| size.is_in_doubt()) {
             return;
         }
         let Ok(attr) = Box::pin(self.client.getattr(open.ino)).await else { return };
@@ -155,9 +173,16 @@ impl FileCache {
     /// (`fuse_fill_write_pages` in fs/fuse/file.c). The helper would be next, and zero that data. Such a file
     /// relies on the short reply and on [`FileCache::expire_padding`].
     fn must_lower_for_fill(&self, open: &OpenInode, size: u64) -> bool {
-        let may_zero_a_write = open.has_cached_writers()
-            && !size.is_multiple_of(page_size())
-            && self.inodes.kernel_size(open.ino, |known| known.may_be_larger());
+        let known = self.inodes.kernel_size(open.ino, |known| *known);
+        if !open.has_cached_descriptors() {
+            // A mapping has zeroes in the rest of the last page anyway. A truncating thread drops the pages
+            // itself, and may be waiting for this one.
+            let end = size.next_multiple_of(page_size());
+            return known.truncating_thread().is_none() && self.must_lower_size(open, end);
+        }
+
+        let may_zero_a_write =
+            open.has_cached_writers() && !size.is_multiple_of(page_size()) && known.may_be_larger();
         self.must_lower_size(open, size) && !may_zero_a_write
     }
 
@@ -169,6 +194,10 @@ impl FileCache {
     /// Call after a short fill. If a cached write has made the kernel ignore that end, it has zeroes after it.
     /// Without those pages, the next fill shows it the end again.
     fn expire_padding(self: &Arc<Self>, open: &Arc<OpenInode>) {
+        if !open.has_cached_descriptors() {
+            return;
+        }
+
         let is_padded =
             self.client.leased_size(open.ino).is_some_and(|size| self.must_lower_size(open, size));
         // Each invalidation restarts the file's fills, so one serves them all.

@@ -79,6 +79,15 @@ impl Helpers {
     }
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    Stored,
+    /// The next helper may succeed.
+    GaveUp,
+    /// It cannot reach the file.
+    Impossible,
+}
+
 /// What a file's helper has been told.
 #[derive(Default)]
 pub enum HelperAnswer {
@@ -118,17 +127,21 @@ impl FileCache {
             return;
         }
 
-        let _quiet = timeout(QUIET_WAIT, open.quiet.write()).await;
+        let quiet = timeout(QUIET_WAIT, open.quiet.write()).await;
+        if quiet.is_err() && self.mapped_for_writing(ino).is_some() {
+            return;
+        }
+
         *open.helper_answer.lock() = HelperAnswer::Awaited;
         let mut helper = pin!(self.run_helper(&attr).fuse());
         let mut witness = pin!(self.run_witness(open, &attr).fuse());
-        let is_stored = tokio::select! {
-            is_stored = &mut helper => is_stored,
-            true = &mut witness => true,
+        let outcome = tokio::select! {
+            outcome = &mut helper => outcome,
+            Outcome::Stored = &mut witness => Outcome::Stored,
         };
 
         let answer = std::mem::take(&mut *open.helper_answer.lock());
-        self.record_outcome(ino, &answer, is_stored);
+        self.record_outcome(ino, &answer, outcome);
         drop(storing);
         drop(stored);
 
@@ -143,9 +156,9 @@ impl FileCache {
         }
     }
 
-    fn record_outcome(&self, ino: InodeNo, answer: &HelperAnswer, is_stored: bool) {
+    fn record_outcome(&self, ino: InodeNo, answer: &HelperAnswer, outcome: Outcome) {
         match answer {
-            HelperAnswer::Given { attr, term, .. } if is_stored => {
+            HelperAnswer::Given { attr, term, .. } if outcome == Outcome::Stored => {
                 let is_unchanged =
                     self.lease_lasts(ino, *term) && self.client.leased_size(ino) == Some(attr.size);
                 self.inodes.kernel_size(ino, |size| size.stored(attr, is_unchanged));
@@ -153,11 +166,12 @@ impl FileCache {
                     self.inodes.kernel_size(ino, KernelSize::mark_stale);
                 }
             }
+            _ if outcome == Outcome::GaveUp => {}
             _ => self.inodes.kernel_size(ino, KernelSize::not_stored),
         }
     }
 
-    async fn run_witness(&self, open: &OpenInode, attr: &Attr) -> bool {
+    async fn run_witness(&self, open: &OpenInode, attr: &Attr) -> Outcome {
         let is_answered = || matches!(*open.helper_answer.lock(), HelperAnswer::Given { .. });
         while !(is_answered() && self.requests.has_any(open.ino)) {
             sleep(POLL).await;
@@ -165,24 +179,46 @@ impl FileCache {
         self.run_helper(attr).await
     }
 
-    /// Has a process request the attributes until the kernel has stored them. False: it has failed.
-    async fn run_helper(&self, attr: &Attr) -> bool {
+    /// Has a process request the attributes until the kernel has stored them.
+    async fn run_helper(&self, attr: &Attr) -> Outcome {
         let ino = InodeNo(attr.ino);
-        let Ok(node) = self.inodes.node(ino) else { return false };
+        let Ok(node) = self.inodes.node(ino) else { return Outcome::Impossible };
         let Some((resolver, device)) = self.helpers.resolver.get().zip(self.helpers.mounts.device()) else {
-            return false;
+            return Outcome::Impossible;
         };
         let handle = InodeHandle { device, node: node.0, generation: self.inodes.ids.generation(attr) };
         let path = self.inodes.aliases.path(self.inodes.root(), ino);
 
         match resolver.stat(handle, path.as_deref(), HELPER_WAIT).await {
-            Ok(()) => return true,
+            Ok(()) => Outcome::Stored,
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Outcome::GaveUp,
             Err(error) if error.kind() == io::ErrorKind::TimedOut => {
                 tracing::warn!(%ino, "the refresh of the kernel's attributes timed out");
+                Outcome::GaveUp
             }
-            Err(error) => tracing::debug!(%ino, %error, "cannot refresh the kernel's attributes"),
+            Err(error) => {
+                tracing::debug!(%ino, %error, "cannot refresh the kernel's attributes");
+                Outcome::Impossible
+            }
         }
-        false
+    }
+
+    /// Call before a change that can extend a file. A helper could drop the new pages.
+    pub async fn wait_for_helper(&self, ino: InodeNo) {
+        if self.helpers.are_storing()
+            && let Some(open) = self.open.get(ino)
+        {
+            // The request counts as waiting for as long as it holds this reference.
+            let _waiting = Arc::clone(&open.waiting_resizes);
+            drop(open.quiet.read().await);
+        }
+    }
+
+    /// Whether a GETATTR must fail with EAGAIN, which ends a helper. The kernel stores nothing during a
+    /// change of the size (`FUSE_I_SIZE_UNSTABLE`), so the two would wait for each other.
+    pub fn must_stop_helper(&self, thread: u32, ino: InodeNo) -> bool {
+        self.is_helper(thread)
+            && self.open.get(ino).is_some_and(|open| Arc::strong_count(&open.waiting_resizes) > 1)
     }
 
     /// Call before any thread receives a file's attributes.

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | A page is filled only under a lease, and dropped before the lease ends. If it can be written through a mapping, that is the write lease | [`fill`], [`pages`] |
 //! | A direct write drops its pages first, and none is filled until the write is buffered | [`open_inodes`] |
-//! | No reply to a program changes the size of an open file with pages. A notification raises it, and a helper process lowers it | [`attrs`], [`helper`], [`resize`] |
+//! | No reply to a program changes the size of an open file with pages. A notification raises it, and a short fill or a helper process lowers it | [`attrs`], [`helper`], [`resize`] |
 //! | The size of an open file follows other clients' appends without a call | [`follow`] |
 
 pub mod attrs;
@@ -28,6 +28,7 @@ use dfs_client::leases::Term;
 use dfs_proto::InodeNo;
 use helper::Helpers;
 use open_inodes::OpenInodes;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use tokio::runtime::Handle;
 
@@ -71,10 +72,20 @@ impl FileCache {
         self.inodes.known(ino).is_some_and(|known| known.has_pages)
     }
 
+    pub fn record_recall(&self, ino: InodeNo) {
+        if let Some(open) = self.open.get(ino) {
+            open.is_shared.store(true, Ordering::SeqCst);
+        }
+    }
+
     /// Call once the mount is served. Another process may have left pages and sizes that no lease covers.
     pub fn adopt_open_files(self: &Arc<Self>) {
         for open in self.open.all() {
+            if self.has_pages(open.ino) {
+                open.inherit_pages();
+            }
             self.follow(&open);
+
             if !self.client.has_write_lease(open.ino) {
                 let cache = Arc::clone(self);
                 self.runtime.spawn(async move { cache.write_back_mapped_pages(open.ino).await });

@@ -22,6 +22,8 @@ pub struct OpenInode {
     readers: AtomicUsize,
     /// Descriptors that allow a writable shared mapping.
     mappers: AtomicUsize,
+    /// Descriptors without FOPEN_DIRECT_IO.
+    cached: AtomicUsize,
     /// Descriptors whose writes go through the kernel's pages.
     cached_writers: AtomicUsize,
 
@@ -48,30 +50,37 @@ pub struct OpenInode {
     /// discard the helper's replies.
     pub quiet: Arc<RwLock<()>>,
     pub(super) helper_answer: Mutex<HelperAnswer>,
+    /// Cloned by requests that wait for the helper, while the kernel discards its replies because of them.
+    pub(super) waiting_resizes: Arc<()>,
     pub(super) is_followed: AtomicBool,
+    /// Its lease has been recalled.
+    pub(super) is_shared: AtomicBool,
 }
 
 impl OpenInode {
-    fn new(ino: InodeNo, has_pages: bool) -> Self {
+    fn new(ino: InodeNo) -> Self {
         Self {
             ino,
             descriptors: AtomicUsize::new(0),
             readers: AtomicUsize::new(0),
             mappers: AtomicUsize::new(0),
+            cached: AtomicUsize::new(0),
             cached_writers: AtomicUsize::new(0),
             writes: WriteQueue::default(),
             read_slots: Semaphore::new(READS_MAX),
             is_asynchronous: AtomicBool::new(false),
             started: OnceCell::new(),
-            has_pages: AtomicBool::new(has_pages),
-            pages_end: AtomicU64::new(if has_pages { u64::MAX } else { 0 }),
+            has_pages: AtomicBool::new(false),
+            pages_end: AtomicU64::new(0),
             fills: RwLock::default(),
             buffered: AtomicU64::new(0),
             is_padding_expiring: AtomicBool::new(false),
             storing: tokio::sync::Mutex::default(),
             quiet: Arc::default(),
             helper_answer: Mutex::default(),
+            waiting_resizes: Arc::default(),
             is_followed: AtomicBool::new(false),
+            is_shared: AtomicBool::new(false),
         }
     }
 
@@ -88,8 +97,18 @@ impl OpenInode {
         self.mappers.load(SeqCst) > 0
     }
 
+    pub fn has_cached_descriptors(&self) -> bool {
+        self.cached.load(SeqCst) > 0
+    }
+
     pub fn has_cached_writers(&self) -> bool {
         self.cached_writers.load(SeqCst) > 0
+    }
+
+    /// The kernel may use pages that were filled before the file was opened here.
+    pub fn inherit_pages(&self) {
+        self.has_pages.store(true, SeqCst);
+        self.may_have_pages_to(u64::MAX);
     }
 
     /// The kernel may have valid pages up to this offset.
@@ -116,6 +135,7 @@ impl Descriptor {
             (&self.inode.descriptors, true),
             (&self.inode.readers, read),
             (&self.inode.mappers, read && write),
+            (&self.inode.cached, self.is_cached),
             (&self.inode.cached_writers, write && self.is_cached),
         ];
         roles.into_iter().filter(|(_, has_role)| *has_role).map(|(counter, _)| counter)
@@ -155,10 +175,10 @@ impl OpenInodes {
         self.0.lock().values().cloned().collect()
     }
 
-    /// Adds a descriptor. `has_pages`: the kernel may have pages from earlier ones.
-    pub fn add(&self, ino: InodeNo, flags: OpenFlags, is_cached: bool, has_pages: bool) -> Descriptor {
+    /// Adds a descriptor.
+    pub fn add(&self, ino: InodeNo, flags: OpenFlags, is_cached: bool) -> Descriptor {
         let mut table = self.0.lock();
-        let inode = table.entry(ino).or_insert_with(|| Arc::new(OpenInode::new(ino, has_pages)));
+        let inode = table.entry(ino).or_insert_with(|| Arc::new(OpenInode::new(ino)));
         if is_cached {
             inode.has_pages.store(true, SeqCst);
         }
@@ -180,8 +200,7 @@ mod tests {
     fn a_file_is_known_by_its_descriptors_until_the_last_is_closed() {
         let open = OpenInodes::default();
         let ino = InodeNo(7);
-        let add =
-            |read, write| open.add(ino, OpenFlags { read, write, ..OpenFlags::default() }, false, false);
+        let add = |read, write| open.add(ino, OpenFlags { read, write, ..OpenFlags::default() }, false);
 
         let writer = add(false, true);
         assert!(!writer.has_readers() && !writer.may_be_mapped_for_writing());

@@ -2,7 +2,8 @@
 //!
 //! After the reply, the calling thread zeroes the part of a page between the old and the new end, and first
 //! waits for any fill of that page. Another client may have written there by then, and a mapping would store
-//! the zeroes. So a file that may be mapped for writing never shows that thread an end within a page.
+//! the zeroes. So a file that other clients use, and that may be mapped for writing here, never shows that
+//! thread an end within a page.
 
 use super::FileCache;
 use super::open_inodes::OpenInode;
@@ -12,6 +13,7 @@ use dfs_proto::limits::FILE_SIZE_MAX;
 use dfs_proto::v1::Attr;
 use dfs_proto::{FsResult, InodeNo};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 impl FileCache {
     /// Runs a thread's request that sets the size, after which the kernel stores it unconditionally.
@@ -32,23 +34,15 @@ impl FileCache {
         result
     }
 
-    /// Call before a change that can extend a file. A helper could drop the new pages.
-    pub async fn wait_for_helper(&self, ino: InodeNo) {
-        if self.helpers.are_storing()
-            && let Some(open) = self.open.get(ino)
-        {
-            drop(open.quiet.read().await);
-        }
-    }
-
     /// The attributes for the reply to a truncation. The kernel sees a mapped file shrink to a whole number of
     /// pages, so it drops them all. A helper gives it the exact size before anything depends on that.
     pub async fn truncation_reply(self: &Arc<Self>, attr: Attr) -> Attr {
         let ino = InodeNo(attr.ino);
-        // Beside cached writes, no fill waits for a helper.
-        let is_mapped = self.mapped_for_writing(ino).is_some_and(|open| !open.has_cached_writers());
+        // Beside cached descriptors, reads and writes would use the larger size.
+        let is_exposed =
+            |open: Arc<OpenInode>| open.is_shared.load(Ordering::SeqCst) && !open.has_cached_descriptors();
         let size = attr.size.next_multiple_of(page_size());
-        if !is_mapped || size >= FILE_SIZE_MAX {
+        if !self.mapped_for_writing(ino).is_some_and(is_exposed) || size >= FILE_SIZE_MAX {
             return attr;
         }
 
@@ -58,6 +52,14 @@ impl FileCache {
             self.inodes.kernel_size(ino, KernelSize::mark_stale);
         }
         Attr { size, ..attr }
+    }
+
+    /// Call before the reply to any other SETATTR. The kernel stores its size unconditionally too.
+    pub fn record_setattr(&self, thread: u32, attr: &Attr) {
+        let ino = InodeNo(attr.ino);
+        if self.open.get(ino).is_some_and(|open| open.has_pages()) {
+            self.inodes.kernel_size(ino, |known| known.begin_truncation(thread, attr.size));
+        }
     }
 
     /// Call before the reply to an allocation that may have extended the file to `end`.

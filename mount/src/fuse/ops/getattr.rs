@@ -7,7 +7,7 @@ use crate::fuse::metrics::METADATA_CACHE;
 use crate::fuse::reply::AttrReply;
 use crate::fuse::state::Dfs;
 use crate::kernel_cache::walks::ANONYMOUS_DELAY;
-use fuser::{FileHandle, Request};
+use fuser::{Errno, FileHandle, Request};
 use std::time::Duration;
 
 impl Dfs {
@@ -21,6 +21,10 @@ impl Dfs {
     ) {
         let ino = self.inode(node);
         let fs = &self.0;
+        if fs.cache.must_stop_helper(request.pid(), ino) {
+            return reply.refuse(Errno::EAGAIN);
+        }
+
         fs.inodes.attr_asked(ino, request.pid());
         let refused_at = fs.names.walks.begin_getattr(request.pid(), ino);
         let relocation = fs.names.reach(request.pid(), ino);

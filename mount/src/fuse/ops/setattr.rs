@@ -95,13 +95,12 @@ impl MountState {
             return Ok(self.cache.truncation_reply(attr).await);
         }
 
-        match self.client.setattr(&cred, change).await {
-            Ok(attr) if change.uid.is_some() => {
-                self.inodes.chowned(&attr);
-                Ok(attr)
-            }
-            done => done,
+        let attr = self.client.setattr(&cred, change).await?;
+        if change.uid.is_some() {
+            self.inodes.chowned(&attr);
         }
+        self.cache.record_setattr(caller.thread, &attr);
+        Ok(attr)
     }
 
     async fn resize(&self, cred: &Cred, change: v1::SetAttr) -> FsResult<Attr> {

@@ -75,7 +75,7 @@ fn time_name(time: Timestamp) -> Option<Bytes> {
 
 #[cfg(test)]
 mod tests {
-    use crate::fuse::*;
+    use super::*;
 
     #[test]
     fn the_first_snapshot_of_a_second_gets_its_time() {

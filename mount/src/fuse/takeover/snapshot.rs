@@ -82,6 +82,7 @@ impl MountState {
         takeover::FileHandle {
             handle,
             open: Some(self.client.save_open(&file.open)),
+            // The field is named after the first kind of direct descriptor.
             append: file.is_direct,
             writes_directly: file.writes_directly,
             lock_owners: file.lockers.save(),

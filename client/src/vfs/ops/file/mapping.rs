@@ -3,6 +3,7 @@
 
 use crate::leases::LeasePin;
 use crate::vfs::Client;
+use dfs_proto::v1::Attr;
 use dfs_proto::{FsResult, InodeNo};
 
 impl Client {
@@ -31,12 +32,17 @@ impl Client {
         }
     }
 
-    /// The last known size of a leased file, even while the lease is being returned. It is at least as new as
-    /// any read.
+    /// The last known attributes of a leased file, even while the lease is being returned or a commit is in
+    /// flight. They are at least as new as any read or write.
+    #[must_use]
+    pub fn leased_attr(&self, ino: InodeNo) -> Option<Attr> {
+        self.inner.session.leases().tenure(ino)?;
+        self.inner.cache.last_attr(ino).map(|attr| self.inner.overlaid(attr))
+    }
+
+    /// The size in [`Client::leased_attr`].
     #[must_use]
     pub fn leased_size(&self, ino: InodeNo) -> Option<u64> {
-        self.inner.session.leases().tenure(ino)?;
-        let attr = self.inner.cache.last_attr(ino)?;
-        Some(self.inner.overlaid(attr).size)
+        self.leased_attr(ino).map(|attr| attr.size)
     }
 }

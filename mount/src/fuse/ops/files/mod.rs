@@ -18,7 +18,7 @@ use dfs_client::{OpenFile, SeekKind};
 use dfs_proto::v1::ErrorCode;
 use dfs_proto::{FsError, FsResult};
 use direct_io::failure::FailedDirectWrite;
-use fuser::{FileHandle, ReplyLseek, ReplyWrite};
+use fuser::{FileHandle, InitFlags, ReplyLseek, ReplyWrite};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -48,7 +48,12 @@ impl MountState {
             open.leave_atime();
         }
 
-        let inode = self.cache.open.add(open.ino, open.flags, !is_direct, self.cache.has_pages(open.ino));
+        let inode = self.cache.open.add(open.ino, open.flags, !is_direct);
+        // A kernel with this capability drops the earlier pages itself, before a direct write or a mapping.
+        let drops_pages = self.connection.has_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP);
+        if !drops_pages && self.cache.has_pages(open.ino) {
+            inode.inherit_pages();
+        }
         if flags & libc::O_DIRECT != 0 && self.connection.has_async_dio() {
             // Now, or a request could overtake the first write.
             inode.is_asynchronous.store(true, Ordering::SeqCst);

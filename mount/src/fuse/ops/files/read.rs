@@ -29,6 +29,9 @@ impl MountState {
         kind: ReadKind,
         reply: ReplyData,
     ) {
+        if kind == ReadKind::Fill || file.inode.has_pages() {
+            self.inodes.kernel_size(file.open.ino, |size| size.saw_request(request.pid()));
+        }
         if kind != ReadKind::Fill {
             return self.serve(request, reply, InterruptPolicy::ProcessEnds, move |fs, answer| async move {
                 fs.read_directly(&file, range, kind, &answer).await;
@@ -36,7 +39,6 @@ impl MountState {
         }
 
         let id = request.request_id().0;
-        self.inodes.kernel_size(file.open.ino, |size| size.saw_request(request.pid()));
         self.serve(request, reply, InterruptPolicy::KilledInBackground, move |fs, answer| async move {
             let reply = |read| answer.send_result(read, |reply, bytes: bytes::Bytes| reply.data(&bytes));
             // A killed thread gets its reply before the fill completes, and then holds no pages.

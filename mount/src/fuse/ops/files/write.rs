@@ -182,9 +182,10 @@ impl MountState {
                     file.open.fence().cancel(pin!(fs.client.write_back(ino, to.offset, &data))).await
                 } else if to.appends() {
                     offset = fs.client.append(&file.open, &data, &privileges).await?;
-                    Ok(())
+                    fs.end_capability(&file, &privileges).await
                 } else {
-                    fs.client.write(&file.open, to.offset, &data, &privileges).await
+                    fs.client.write(&file.open, to.offset, &data, &privileges).await?;
+                    fs.end_capability(&file, &privileges).await
                 }
             };
 

@@ -21,7 +21,7 @@ impl MountState {
     pub fn remember_direct_reads(&self, file: &File) {
         let ino = file.open.ino;
         if file.inode.is_asynchronous.load(Ordering::SeqCst) && self.inodes.gave_rights(ino) {
-            let kept = self.cache.open.add(ino, dfs_client::OpenFlags::default(), false, false);
+            let kept = self.cache.open.add(ino, dfs_client::OpenFlags::default(), false);
             self.runtime.spawn(async move {
                 tokio::time::sleep(EXEC_DELAY).await;
                 drop(kept);

@@ -11,7 +11,6 @@ use crate::fuse::interrupt::InterruptPolicy;
 use crate::fuse::ops::files::{File, WriteTo};
 use crate::fuse::reply::Responder;
 use crate::fuse::state::MountState;
-use crate::kernel_cache::size::KernelSize;
 use bytes::Bytes;
 use dfs_client::Privileges;
 use dfs_proto::attr::{CAPABILITY, FLAG_APPEND};
@@ -149,12 +148,17 @@ impl MountState {
                 return Err(ErrorCode::ErrorInterrupted.into());
             }
 
-            self.prepare_uncached_write(file, *to, privileges).await?;
+            self.check_append_only(file, *to).await?;
+            self.end_capability(file, privileges).await?;
             if part.appends {
-                return self.append_directly(file, *to, data, privileges).await;
+                self.append_directly(file, *to, caller.thread, data, privileges).await?;
+            } else {
+                let write = self.client.write(&file.open, to.offset, data, privileges);
+                self.cache.write(&file.inode, Some(part.range()), write).await?;
             }
-            let write = self.client.write(&file.open, to.offset, data, privileges);
-            self.cache.write(&file.inode, Some(part.range()), write).await
+
+            // The write's lease may have shown one that another client has set.
+            self.end_capability(file, privileges).await
         };
 
         let ends_privileges = self.may_end_privileges(*caller, to.ino);
@@ -171,19 +175,13 @@ impl MountState {
         result
     }
 
-    /// Before a write through its pages the kernel ends a capability by itself, root's, too; not under
-    /// FOPEN_DIRECT_IO.
+    /// The kernel ends a capability before root's write only if that goes through its pages, and no other
+    /// client has set it since the last one.
     fn must_end_capability(&self, file: &File) -> bool {
-        file.is_direct && self.client.cached_attr(file.open.ino).is_some_and(|(attr, _)| attr.has_capability)
+        self.client.leased_attr(file.open.ino).is_some_and(|attr| attr.has_capability)
     }
 
-    /// Does what the kernel leaves out under FOPEN_DIRECT_IO.
-    async fn prepare_uncached_write(
-        &self,
-        file: &File,
-        to: WriteTo,
-        privileges: &Privileges,
-    ) -> FsResult<()> {
+    pub(in crate::fuse) async fn end_capability(&self, file: &File, privileges: &Privileges) -> FsResult<()> {
         let ino = file.open.ino;
         let keeps = *privileges == Privileges::Keep && self.client.taken_for(&Cred::default()).uid == 0;
         if keeps && self.must_end_capability(file) {
@@ -192,10 +190,13 @@ impl MountState {
                 _ => {}
             }
         }
+        Ok(())
+    }
 
-        // The kernel does not know the flag, and lets fcntl(2) clear O_APPEND.
+    /// The kernel does not know the append-only flag, and lets fcntl(2) clear O_APPEND.
+    async fn check_append_only(&self, file: &File, to: WriteTo) -> FsResult<()> {
         let has_stopped_appending = file.open.flags.append && !to.appends();
-        if has_stopped_appending && self.client.getattr(ino).await?.flags & FLAG_APPEND != 0 {
+        if has_stopped_appending && self.client.getattr(to.ino).await?.flags & FLAG_APPEND != 0 {
             return Err(FsError::new(ErrorCode::ErrorNotPermitted, "the append-only flag is set"));
         }
         Ok(())
@@ -206,6 +207,7 @@ impl MountState {
         &self,
         file: &File,
         to: WriteTo,
+        thread: u32,
         data: &[u8],
         privileges: &Privileges,
     ) -> FsResult<()> {
@@ -213,10 +215,8 @@ impl MountState {
         let append = async {
             let offset = self.client.append(&file.open, data, privileges).await?;
             if offset != to.offset {
-                // The kernel goes on from the size that it had.
-                self.inodes
-                    .kernel_size(ino, |size| size.may_rise_to(to.offset.saturating_add(data.len() as u64)));
-                self.inodes.kernel_size(ino, KernelSize::mark_stale);
+                let end = to.offset.saturating_add(data.len() as u64);
+                self.inodes.kernel_size(ino, |size| size.append_misplaced(thread, end));
             }
             FsResult::Ok(offset)
         };
