@@ -11,7 +11,7 @@ if [[ $(stat -f -c %T "$WORK") != ext2/ext3 ]]; then
     mkfs.ext4 -q "$WORK/ext4"
     mount -o loop "$WORK/ext4" "$REFERENCE"
 fi
-up
+up -o suid,dev
 # It starts itself again as other users, who may not reach the directory that it was built in.
 chmod 711 "$WORK"
 install -m 755 "$DFS_BIN_DIR/dfs-model" "$WORK/dfs-model"

@@ -175,10 +175,10 @@ impl FileCache {
     fn must_lower_for_fill(&self, open: &OpenInode, size: u64) -> bool {
         let known = self.inodes.kernel_size(open.ino, |known| *known);
         if !open.has_cached_descriptors() {
-            // A mapping has zeroes in the rest of the last page anyway. A truncating thread drops the pages
-            // itself, and may be waiting for this one.
-            let end = size.next_multiple_of(page_size());
-            return known.truncating_thread().is_none() && self.must_lower_size(open, end);
+            // The short reply usually suffices, and a write-back is cut at the file's end. A truncating thread
+            // drops the pages itself, and may be waiting for this one.
+            let is_read_only = !open.may_be_mapped_for_writing() && known.truncating_thread().is_none();
+            return is_read_only && self.must_lower_size(open, size);
         }
 
         let may_zero_a_write =

@@ -122,6 +122,11 @@ impl FileCache {
     async fn store_once(self: &Arc<Self>, open: &Arc<OpenInode>, stored: oneshot::Sender<()>) {
         let ino = open.ino;
         let storing = open.storing.lock().await;
+        // The last helper has stored a size just now, and may be waiting for the caller's page.
+        if open.is_helper_exiting.load(Ordering::SeqCst) && self.requests.has_any(ino) {
+            return;
+        }
+
         let Ok(attr) = self.client.getattr(ino).await else { return };
         if !self.may_lack(open, &attr) {
             return;
@@ -142,11 +147,13 @@ impl FileCache {
 
         let answer = std::mem::take(&mut *open.helper_answer.lock());
         self.record_outcome(ino, &answer, outcome);
+        open.is_helper_exiting.store(!helper.is_terminated(), Ordering::SeqCst);
         drop(storing);
         drop(stored);
 
         if !helper.is_terminated() {
             let _in_time = timeout(EXIT_WAIT, helper).await;
+            open.is_helper_exiting.store(false, Ordering::SeqCst);
         }
 
         // The helper may have zeroed what a cached write or another client has put after the end.

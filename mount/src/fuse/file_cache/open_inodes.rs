@@ -50,6 +50,7 @@ pub struct OpenInode {
     /// discard the helper's replies.
     pub quiet: Arc<RwLock<()>>,
     pub(super) helper_answer: Mutex<HelperAnswer>,
+    pub(super) is_helper_exiting: AtomicBool,
     /// Cloned by requests that wait for the helper, while the kernel discards its replies because of them.
     pub(super) waiting_resizes: Arc<()>,
     pub(super) is_followed: AtomicBool,
@@ -78,6 +79,7 @@ impl OpenInode {
             storing: tokio::sync::Mutex::default(),
             quiet: Arc::default(),
             helper_answer: Mutex::default(),
+            is_helper_exiting: AtomicBool::new(false),
             waiting_resizes: Arc::default(),
             is_followed: AtomicBool::new(false),
             is_shared: AtomicBool::new(false),

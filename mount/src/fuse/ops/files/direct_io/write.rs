@@ -216,7 +216,13 @@ impl MountState {
             let offset = self.client.append(&file.open, data, privileges).await?;
             if offset != to.offset {
                 let end = to.offset.saturating_add(data.len() as u64);
-                self.inodes.kernel_size(ino, |size| size.append_misplaced(thread, end));
+                self.inodes.kernel_size(ino, |size| {
+                    size.append_misplaced(thread, end);
+                    if !file.inode.may_be_mapped_for_writing() {
+                        // Or each fill would start helpers until this thread's next request.
+                        size.appends_completed();
+                    }
+                });
             }
             FsResult::Ok(offset)
         };
