@@ -192,6 +192,7 @@ pub struct Leases {
     lost_with_lock: Mutex<HashSet<InodeNo>>,
     /// A reserved lease was used, or a pin has ended.
     used: Notify,
+    write_granted: Notify,
     pub(crate) window: window::Window,
 }
 
@@ -209,6 +210,7 @@ impl Leases {
             lost_with_lock: Mutex::default(),
             lost_count: AtomicUsize::new(0),
             used: Notify::new(),
+            write_granted: Notify::new(),
             window: window::Window::default(),
         }
     }
@@ -246,6 +248,9 @@ impl Leases {
             None => drop(shard.put(ino, HeldLease::new(kind, grant, since, term))),
         }
 
+        if kind == Kind::Write {
+            self.write_granted.notify_waiters();
+        }
         if shard.len() <= self.shard_capacity {
             return None;
         }
@@ -437,6 +442,17 @@ impl Leases {
     #[must_use]
     pub fn may_write(&self, ino: InodeNo) -> bool {
         self.kind(ino) == Some(Kind::Write) && self.lost_at(ino).is_none() && !self.left().is_zero()
+    }
+
+    /// Returns when [`Leases::may_write`] holds, whoever has asked for the lease.
+    pub(crate) async fn until_writable(&self, ino: InodeNo) {
+        loop {
+            let granted = self.write_granted.notified();
+            if self.may_write(ino) {
+                return;
+            }
+            granted.await;
+        }
     }
 
     /// Runs `act` if the client holds a write lease, in `term` if one is given. The lease cannot end while

@@ -73,13 +73,8 @@ impl FileCache {
     ) -> Option<(FsResult<Attr>, Settled)> {
         let open = self.open.get(ino)?;
         let is_helper = self.is_helper(thread);
-        let mut pin = None;
-        if is_helper && open.may_be_mapped_for_writing() {
-            // The helper may wait for a fill, and that for the write lease, behind a client that waits for the
-            // helper's pin.
-            pin = Box::pin(self.client.pin_write_lease(ino)).await.ok();
-        }
-
+        let is_careful = is_helper && open.may_be_mapped_for_writing();
+        let pin = if is_careful { Box::pin(self.prepare_helper_answer(ino)).await } else { None };
         let settled = Settled { cache: Arc::clone(self), ino, _pin: pin };
 
         // Under a lease, no size that the kernel stores predates the last write elsewhere.

@@ -38,6 +38,8 @@ const HELPER_WAIT: Duration = Duration::from_secs(10);
 const QUIET_WAIT: Duration = Duration::from_secs(1);
 /// How long writes wait for a helper that has stored the attributes. One of them may hold a page that it needs.
 const EXIT_WAIT: Duration = Duration::from_millis(500);
+/// How long the reply to a helper waits for fills. New ones may keep coming.
+const DRAIN_WAIT: Duration = Duration::from_millis(100);
 const POLL: Duration = Duration::from_millis(2);
 
 /// Resolves paths of this mount in another process.
@@ -226,6 +228,20 @@ impl FileCache {
     pub fn must_stop_helper(&self, thread: u32, ino: InodeNo) -> bool {
         self.is_helper(thread)
             && self.open.get(ino).is_some_and(|open| Arc::strong_count(&open.waiting_resizes) > 1)
+    }
+
+    /// Call before the reply to the helper of a file that may be mapped for writing. If it waited for a fill
+    /// beyond its pin, it could zero another client's append in a page that a program then changes. So fills
+    /// get the lease that they need, and those in flight end first.
+    pub(super) async fn prepare_helper_answer(&self, ino: InodeNo) -> Option<LeasePin> {
+        let pin = self.client.pin_write_lease(ino).await.ok();
+        let drained = async {
+            while self.requests.has_any(ino) {
+                sleep(POLL).await;
+            }
+        };
+        let _in_time = timeout(DRAIN_WAIT, drained).await;
+        pin
     }
 
     /// Call before any thread receives a file's attributes.

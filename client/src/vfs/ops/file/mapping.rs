@@ -3,8 +3,9 @@
 
 use crate::leases::LeasePin;
 use crate::vfs::Client;
-use dfs_proto::v1::Attr;
-use dfs_proto::{FsResult, InodeNo};
+use dfs_proto::v1::{Attr, ErrorCode};
+use dfs_proto::{FsError, FsResult, InodeNo};
+use std::sync::Arc;
 
 impl Client {
     /// Whether this client holds a file's write lease, and its return has not begun.
@@ -20,7 +21,18 @@ impl Client {
     pub async fn pin_write_lease(&self, ino: InodeNo) -> FsResult<LeasePin> {
         loop {
             self.inner.settle_lost(ino).await?;
-            self.inner.take_write_lease(ino).await?;
+
+            // The lease may come for another caller first, and this request be queued behind a client that
+            // waits for that caller. Its response must be processed all the same.
+            if !self.has_write_lease(ino) {
+                let inner = Arc::clone(&self.inner);
+                let request = tokio::spawn(async move { inner.take_write_lease(ino).await });
+                tokio::select! {
+                    biased;
+                    taken = request => taken.map_err(|_| FsError::from(ErrorCode::ErrorIo))??,
+                    () = self.inner.session.leases().until_writable(ino) => {}
+                }
+            }
 
             let pin = self.pin_lease(ino);
             self.has_read(ino);
