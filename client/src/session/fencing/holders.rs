@@ -18,7 +18,7 @@ use std::sync::{Arc, OnceLock};
 
 /// How many losses are remembered after their end, for calls that began before it and still wait.
 const ENDED_MAX: usize = 4096;
-/// How many programs are remembered as writers of one file. The earliest have long been committed.
+/// How many programs are remembered as writers of one file. Those without a lock are forgotten first.
 const WRITERS_MAX: usize = 256;
 /// How many processes are remembered as holders of one owner's locks.
 const PROCESSES_MAX: usize = 16;
@@ -206,7 +206,8 @@ impl Holders {
             return false;
         }
 
-        let writers = tables.writers.entry(ino).or_default();
+        let Tables { writers, held, .. } = &mut *tables;
+        let writers = writers.entry(ino).or_default();
         match writers.iter_mut().rfind(|writer| writer.last.program.is(&call.program)) {
             Some(writer) => {
                 writer.first = writer.first.min(call.number);
@@ -217,7 +218,10 @@ impl Holders {
             None => writers.push_back(Writer { first: call.number, last: Arc::clone(call) }),
         }
         if writers.len() > WRITERS_MAX {
-            writers.pop_front();
+            let has_lock = |Writer { first, last }: &Writer| {
+                held.values().any(|held| held.section.overlaps(&last.program, *first, last.number))
+            };
+            writers.remove(writers.iter().position(|writer| !has_lock(writer)).unwrap_or(0));
         }
         true
     }

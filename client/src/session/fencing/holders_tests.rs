@@ -97,6 +97,17 @@ fn only_files_that_a_holder_may_have_buffered_changes_of_are_stopped() {
 }
 
 #[test]
+fn many_other_writers_do_not_hide_a_holder() {
+    let holders = Holders::default();
+    lock_file(&holders, &[2], None);
+    for id in 2..1000 {
+        assert!(holders.admit(&change(&holders, &[id]), DATA));
+    }
+    holders.lose_file(FILE, 1);
+    assert_eq!(holders.stopped_files(), [DATA]);
+}
+
+#[test]
 fn a_lost_name_stops_its_holder_until_it_has_tried_to_remove_it() {
     let holders = Holders::default();
     lose_name(&holders, process(2));

@@ -90,11 +90,15 @@ impl Bid {
 /// Who relies on a name. In a script, `mkdir` or `ln` has ended, and has left the lock to the shell.
 fn holder_of(bid: &Call, release: Option<&Call>) -> Option<Process> {
     let program = &bid.program;
-    let holds = |process: &&Process| match release {
+    let holds = |process: &Process| match release {
         Some(release) => release.program.descends_from(process),
         None => !(program.has_ended)(process),
     };
-    program.lineage.iter().find(holds).or(program.lineage.last()).copied()
+    let Some(depth) = program.lineage.iter().position(holds) else { return program.lineage.last().copied() };
+
+    // If the shell has ended too, this may be a service that runs many jobs, and must not be stopped for good.
+    let holder = program.lineage[depth];
+    Some(Process { is_shared: holder.is_shared || depth > 1, ..holder })
 }
 
 /// The holders of bids, by the numbers of their calls.

@@ -135,6 +135,16 @@ fn a_lost_name_stops_the_shell_of_the_command_that_added_it() {
 }
 
 #[test]
+fn a_service_whose_job_has_ended_with_its_command_is_only_told() {
+    let holder = |lineage| {
+        let bid = with_bid().fencing.fences.holders.begin(program(lineage), Purpose::Bid);
+        holder_of(&bid, None).map(|holder| (holder.id, holder.is_shared))
+    };
+    assert_eq!([holder(&[4, 3, 2]), holder(&HOLDER)], [Some((4, false)), Some((3, false))]);
+    assert_eq!(holder(&[100, 101, 2]), Some((2, true)));
+}
+
+#[test]
 fn a_sync_of_the_directory_reports_a_lost_name() {
     let mut state = with_bid();
     let requests = replay(&mut state, Some(FOREIGN), dir(1, 0));
