@@ -18,6 +18,10 @@ impl Client {
     /// # Errors
     /// The session's.
     pub async fn statfs_as(&self, cred: &v1::Cred, ino: InodeNo) -> FsResult<v1::FsStats> {
+        self.or_last_space(cred, ino, self.ask_for_space(cred, ino)).await
+    }
+
+    async fn ask_for_space(&self, cred: &v1::Cred, ino: InodeNo) -> FsResult<v1::FsStats> {
         if self.inner.session.level() < FeatureLevel::V4 {
             return self.statfs().await;
         }

@@ -43,6 +43,7 @@ impl Client {
         inner.recovery.journaling.get_or_init(|| Journaling { journal, settings, stores });
 
         tokio::spawn(sweep(Arc::downgrade(inner)));
+        self.learn_root_space();
     }
 
     /// None: this client has no usable journal.

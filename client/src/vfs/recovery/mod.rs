@@ -18,6 +18,7 @@ mod paths;
 mod plan;
 mod replay;
 mod revocation;
+mod root_space;
 mod save;
 
 pub(super) use baselines::{Baselines, SentCommit};
@@ -52,6 +53,7 @@ pub(super) struct Recovery {
     paths: paths::Paths,
     env: Env,
     journaling: OnceLock<journaling::Journaling>,
+    root_space: parking_lot::Mutex<Option<v1::FsStats>>,
 }
 
 impl Recovery {
@@ -63,6 +65,7 @@ impl Recovery {
             paths: paths::Paths::default(),
             env,
             journaling: OnceLock::new(),
+            root_space: parking_lot::Mutex::default(),
         }
     }
 }
