@@ -26,15 +26,19 @@ impl Orphan {
         let mut lengths = BTreeMap::new();
         let mut is_damaged = false;
         let mut is_torn = false;
+        let mut is_cut_short = false;
         for number in dir.segments()? {
             let bytes = dir.read_segment(number)?;
             let parsed = segment::parse(&bytes, &settings.owner, &settings.secrets)?;
             lengths.insert(number, bytes.len() as u64);
-            if let Some(header) = parsed.header {
+            if let Some(header) = &parsed.header {
                 settings.root = InodeNo(header.root);
             }
 
             for record in parsed.records {
+                // A kill cuts only the mount's last record short.
+                is_damaged |= is_cut_short && record.is_from_program();
+
                 // Later changes may rely on a lost one. But what became of the earlier ones still counts.
                 if !is_damaged || !record.is_from_program() {
                     backlog.add(record);
@@ -42,6 +46,8 @@ impl Orphan {
             }
             is_damaged |= parsed.end == End::Damaged;
             is_torn |= parsed.end == End::Torn;
+            // A full disk leaves segments without a header, and no call has relied on those.
+            is_cut_short |= parsed.end == End::Torn && parsed.header.is_some();
         }
 
         let root = settings.root;

@@ -1,6 +1,7 @@
 """Who may replay or read a journal, and what a mount does without one."""
 
 import os
+import time
 
 import pytest
 
@@ -8,7 +9,7 @@ from harness import calls
 from harness.basics import is_stopped, run, wait_for
 
 from ..callers.mounts import AS_USER, USER, Mount, provide_fuse_device
-from . import programs
+from . import programs, segments
 from .conftest import DAEMON, MASTER
 from .programs import SECRET
 
@@ -18,6 +19,8 @@ def test_neither_a_living_mounts_journal_nor_that_of_another_identity_is_replaye
     machine.mount()
     name = machine.leave_unstored()
     cluster.mount("same")
+    time.sleep(2.5)  # It looks at the journal again every second.
+    run("dfs-mount", "--unmount", cluster.work / "same")
     machine.crash()
     machine.continue_server()
     cluster.mount("foreign", f"credential={cluster.work / 'other'}")
@@ -84,13 +87,17 @@ def test_without_a_journal_calls_wait_for_the_cluster(cluster, machine, fault):
     assert machine.program(programs.contents, cluster.top / "work")["replaced"] == b"final\n"
 
 
-def test_a_damaged_journal_is_reported_and_gives_no_wrong_byte(machine):
+@pytest.mark.parametrize("damage", ["changed", "cut short"])
+def test_a_damaged_journal_is_reported_and_gives_no_wrong_byte(machine, damage):
     machine.mount()
     name = machine.leave_unstored()
     machine.crash()
     machine.continue_server()
-    for path in machine.segments():
+    (path,) = [path for path in machine.segments() if b"final" in path.read_bytes()]
+    if damage == "changed":
         path.write_bytes(path.read_bytes().replace(b"final", b"fatal"))
+    else:
+        segments.cut_short(path, b"final")
 
     machine.mount()
     assert "a journal is damaged" in machine.log()
