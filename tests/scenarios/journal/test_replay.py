@@ -9,6 +9,7 @@ import pytest
 
 from harness import calls
 from harness.basics import detach, freeze, has_ended, run, wait_for
+from harness.local import frozen
 
 from . import programs, segments
 from .conftest import DAEMON, MASTER
@@ -109,6 +110,43 @@ def test_a_mount_that_is_stopped_during_an_outage_leaves_its_changes_to_the_next
     check_copied(machine, name)
 
 
+def test_umount_ends_during_an_outage_and_a_shutdown_then_leaves_the_changes(cluster, machine):
+    machine.mount()
+    name = machine.leave_unstored(MASTER)
+    # Root's umount does this first. Some versions also call stat, which waits once the lease has ended.
+    assert machine.program(os.statvfs, machine.top).f_bavail > 0
+    pid = cluster.pid("own")
+    run("umount", "-c", "-i", machine.top)
+
+    os.kill(pid, signal.SIGTERM)
+    wait_for("the process ends", lambda: has_ended(pid))
+    assert "the journal keeps changes" in machine.log()
+
+    machine.continue_server()
+    machine.mount()
+    check_copied(machine, name)
+
+
+def test_a_removal_does_not_wait_for_ever_behind_a_rename_whose_data_finds_no_space(cluster, machine):
+    machine.mount()
+    machine.program(calls.write_synced, machine.top / "large", b"x")
+    name = machine.leave_unstored()
+    cluster.kill(DAEMON)
+    settings = cluster.config(DAEMON)
+    others = [line for line in settings.read_text().splitlines() if not line.startswith("reserve")]
+    settings.write_text("\n".join(['reserve = "1000TiB"', *others]))
+    daemon = subprocess.Popen(["dfs-chunkd", "--config", settings])
+    try:
+        # One that was queued behind the rename fails with it.
+        machine.program.error_of(os.unlink, machine.top / "large")
+        assert machine.program.error_of(calls.sync, machine.top / name) == "ENOSPC"
+        assert machine.program(calls.read_file, machine.top / name / "replaced") == b"old\n"
+        machine.program(os.unlink, machine.top / name / "replaced")
+    finally:
+        daemon.kill()
+        daemon.wait()
+
+
 def test_a_mount_replays_the_journal_of_a_predecessor_that_outlived_its_start(cluster, machine):
     machine.mount()
     name = machine.leave_unstored()
@@ -123,6 +161,33 @@ def test_a_mount_replays_the_journal_of_a_predecessor_that_outlived_its_start(cl
     os.kill(old, signal.SIGKILL)
     wait_for("the journal is replayed", lambda: "replayed a journal" in machine.log())
     check_copied(machine, name)
+
+
+def test_a_mount_elsewhere_replays_the_journal_of_a_process_that_is_slow_to_end(cluster, machine):
+    machine.mount()
+    name = machine.leave_unstored()
+    freeze(cluster.pid("own"))
+    machine.continue_server()
+    elsewhere = cluster.mount("elsewhere")
+
+    machine.crash()
+    wait_for("the journal is replayed", lambda: "replayed a journal" in cluster.log("elsewhere"))
+    machine.top = elsewhere
+    check_copied(machine, name)
+
+
+def test_a_recovered_mount_reports_no_loss_if_another_has_replayed_its_journal(cluster, machine):
+    machine.mount("recover")
+    name = machine.leave_unstored()
+    watchdog = int(run("pgrep", "-P", cluster.pid("own"), "dfs-watchdog").stdout)
+    with frozen(watchdog):
+        cluster.kill("own")
+        machine.continue_server()
+        cluster.mount("elsewhere")
+        assert "replayed a journal" in cluster.log("elsewhere")
+
+    check_copied(machine, name)
+    machine.program(calls.sync, machine.top / name / "overwritten")
 
 
 def test_a_killed_replay_is_continued(cluster, machine):
