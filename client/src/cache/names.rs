@@ -131,9 +131,17 @@ impl Cache {
         self.search_name(ino, RECENT_NAMES).or_else(|| self.search_name(ino, usize::MAX))
     }
 
-    /// The same if the name was used just now. It is cheap enough for every close.
-    pub(crate) fn recent_name(&self, ino: InodeNo) -> Option<(InodeNo, Bytes)> {
-        self.search_name(ino, 1).or_else(|| self.search_name(ino, LATEST_NAMES))
+    /// The same if the name was used just now. No search is needed if the inode still has the `likely` one.
+    pub(crate) fn recent_name(
+        &self,
+        ino: InodeNo,
+        likely: Option<(InodeNo, Bytes)>,
+    ) -> Option<(InodeNo, Bytes)> {
+        let confirmed = likely.filter(|(parent, name)| {
+            let key = (parent.get(), name.clone());
+            self.name_shard(*parent, name).peek(&key).is_some_and(|named| named.ino == Some(ino))
+        });
+        confirmed.or_else(|| self.search_name(ino, 1)).or_else(|| self.search_name(ino, LATEST_NAMES))
     }
 
     fn search_name(&self, ino: InodeNo, depth: usize) -> Option<(InodeNo, Bytes)> {

@@ -3,6 +3,7 @@
 use super::HandleErrors;
 use crate::data::read::ReadState;
 use crate::session::{Fence, Fences};
+use bytes::Bytes;
 use dfs_proto::InodeNo;
 use dfs_proto::v1::Cred;
 use parking_lot::{Mutex, MutexGuard};
@@ -126,8 +127,8 @@ pub(super) struct FileState {
     unlinked: AtomicBool,
     /// How many of the opens are for writing, have succeeded and are not released.
     writers: AtomicUsize,
-    /// The directory in which one of these opens created it.
-    home: OnceLock<InodeNo>,
+    /// The directory and the name with which one of these opens created it.
+    first_name: OnceLock<(InodeNo, Bytes)>,
     /// One of the opens is for writing.
     pub written: AtomicBool,
     /// The size up to which its quotas let it grow under the current write lease; the maximum if it has no
@@ -161,13 +162,17 @@ impl FileState {
         self.unlinked.load(Ordering::Relaxed)
     }
 
-    pub fn created_in(&self, dir: InodeNo) {
+    pub fn created_as(&self, dir: InodeNo, name: Bytes) {
         // A file is created only once.
-        let _known = self.home.set(dir);
+        let _known = self.first_name.set((dir, name));
+    }
+
+    pub fn first_name(&self) -> Option<(InodeNo, Bytes)> {
+        self.first_name.get().cloned()
     }
 
     pub fn home(&self) -> Option<InodeNo> {
-        self.home.get().copied()
+        self.first_name.get().map(|(dir, _)| *dir)
     }
 }
 
@@ -200,7 +205,7 @@ impl OpenFiles {
                 truncations: AtomicU64::new(0),
                 unlinked: AtomicBool::new(false),
                 writers: AtomicUsize::new(0),
-                home: OnceLock::new(),
+                first_name: OnceLock::new(),
                 written: AtomicBool::new(false),
                 credit: AtomicU64::new(u64::MAX),
                 exempt_from: AtomicU64::new(0),

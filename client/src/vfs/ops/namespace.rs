@@ -109,11 +109,12 @@ impl Client {
         flags: OpenFlags,
     ) -> FsResult<(Entry, Arc<OpenFile>)> {
         let home = InodeNo(create.parent);
+        let name = create.name.clone();
         let entry = self.create(cred, v1::Create { open: true, ..create }).await?;
         let ino = InodeNo(entry.attr.ino);
         if entry.created {
             let state = self.inner.files.opened(ino);
-            state.created_in(home);
+            state.created_as(home, name);
             state.keeps_versions.store(entry.attr.versions > 0, Ordering::Relaxed);
             if entry.attr.nlink == 0 {
                 self.inner.files.unlinked(ino);

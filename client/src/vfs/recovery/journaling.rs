@@ -10,6 +10,7 @@ use crate::journal::{FileEntry, Journal, JournalConfig, JournalId, SIZE_LIMIT, S
 use crate::private_dir::PrivateDirError;
 use crate::vfs::async_meta::Order;
 use crate::vfs::{Client, ClientState};
+use dfs_env::tls::MutualTls;
 use dfs_proto::InodeNo;
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -88,7 +89,7 @@ impl ClientState {
 
     fn journal_settings(&self, config: JournalConfig) -> Settings {
         let env = self.recovery.env.clone();
-        let credential = env.net.mutual_tls().map(|tls| tls.credential());
+        let credential = env.net.mutual_tls().map(MutualTls::credential);
         let owner = Owner {
             cluster_id: self.session.cluster_id(),
             history: self.session.history(),
@@ -134,7 +135,11 @@ impl ClientState {
 
         data.recipient = self.data_owner(ino);
         data.writer = self.session.writer_of(ino).unwrap_or_else(|| data.recipient.clone());
-        data.name = self.cache.recent_name(ino).map(|(parent, name)| Name { parent: parent.get(), name });
+
+        let first_name = self.files.state(ino).and_then(|file| file.first_name());
+        let name = self.cache.recent_name(ino, first_name);
+        data.name = name.map(|(parent, name)| Name { parent: parent.get(), name });
+
         journal.add_data(*data, stamp).or(Err(NotJournaled))
     }
 
