@@ -137,7 +137,7 @@ impl Description {
         let mut buffer = vec![0_u8; DESCRIPTION_LEN];
 
         // SAFETY: the buffer has the length that the request's number states, and outlives the call.
-        if unsafe { libc::ioctl(dir.as_raw_fd(), DESCRIBE as libc::Ioctl, buffer.as_mut_ptr()) } < 0 {
+        if unsafe { libc::ioctl(dir.as_raw_fd(), libc::Ioctl::from(DESCRIBE), buffer.as_mut_ptr()) } < 0 {
             return Err(io::Error::last_os_error());
         }
         Ok(Self::decode_length_delimited(&buffer[..])?)

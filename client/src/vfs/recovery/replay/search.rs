@@ -36,7 +36,7 @@ impl Client {
                 match search.run().await {
                     Ok(has_own) => is_restored |= has_own,
                     Err(error) => {
-                        tracing::error!(path = %store.path().display(), %error, "cannot read the journals")
+                        tracing::error!(path = %store.path().display(), %error, "cannot read the journals");
                     }
                 }
             }
