@@ -79,7 +79,7 @@ pub(super) async fn run(inner: Weak<ClientState>, mut events: mpsc::UnboundedRec
             _ = validity_check.tick() => {
                 let Some(inner) = inner.upgrade() else { return };
                 if inner.session.fatal_error().is_some() {
-                    inner.report_unstored();
+                    inner.report_unstored(|_| false);
                     inner.drop_unstored();
                 }
                 let is_valid = !inner.session.leases().left().is_zero();

@@ -92,7 +92,7 @@ impl Client {
 
     /// Ends the session. Returns the paths of the files whose data is not stored.
     async fn end(&self, patience: impl Future<Output = ()>) -> Vec<String> {
-        let unstored = self.inner.report_unstored();
+        let unstored = self.inner.report_unstored(|ino| self.is_journaled(ino));
         self.inner.settle_entries();
         self.inner.session.goodbye_until(BEST_EFFORT_WAIT, patience).await;
         self.close_journal();

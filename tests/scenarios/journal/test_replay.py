@@ -104,6 +104,7 @@ def test_a_mount_that_is_stopped_during_an_outage_leaves_its_changes_to_the_next
     os.kill(pid, signal.SIGTERM)
     wait_for("the process ends", lambda: has_ended(pid))
     assert "the journal keeps changes" in machine.log()
+    assert "could not be stored" not in machine.log()
 
     machine.continue_server()
     machine.mount("norecover")

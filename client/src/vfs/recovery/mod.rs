@@ -350,12 +350,18 @@ impl ClientState {
         }
     }
 
-    /// Logs the files whose data is only in memory, because the client is about to end. Returns their paths.
-    pub(super) fn report_unstored(&self) -> Vec<String> {
-        let buffered = self.data.unstored().into_iter().map(|(ino, bytes)| (self.path_of(ino), bytes));
+    /// Returns the paths of the files whose data the cluster lacks, because the client is about to end. Logs
+    /// those that no journal keeps.
+    pub(super) fn report_unstored(&self, is_journaled: impl Fn(InodeNo) -> bool) -> Vec<String> {
+        let buffered = self.data.unstored().into_iter();
+        let buffered = buffered.map(|(ino, bytes)| (self.path_of(ino), bytes, is_journaled(ino)));
         let unsaved = std::mem::take(&mut *self.recovery.saves.pending()).into_values();
-        let report = |(path, bytes): (String, u64)| {
-            tracing::error!(path, bytes, "buffered data could not be stored before the client ended");
+        let unsaved = unsaved.map(|(path, bytes)| (path, bytes, false));
+
+        let report = |(path, bytes, is_journaled): (String, u64, bool)| {
+            if !is_journaled {
+                tracing::error!(path, bytes, "buffered data could not be stored before the client ended");
+            }
             path
         };
         buffered.chain(unsaved).map(report).collect()
