@@ -10,6 +10,7 @@ use super::recovery::holder;
 use crate::fuse::SERVER_PID;
 use crate::procfs;
 use dfs_proto::limits;
+use nix::errno::Errno;
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::AsRawFd;
@@ -150,10 +151,11 @@ fn flush_within(place: &Path, bound: Duration) -> io::Result<u32> {
 pub fn flush(place: &Path) -> io::Result<u32> {
     let root = File::open(place)?;
     // SAFETY: the descriptor is open. Dirty pages of shared mappings go to the process.
-    if unsafe { libc::syncfs(root.as_raw_fd()) } != 0 {
-        return Err(io::Error::last_os_error());
-    }
+    let mapped = Errno::result(unsafe { libc::syncfs(root.as_raw_fd()) });
+    // Each call reports a loss once. Both are made, so that the next flush does not fail for the same loss.
     root.sync_all()?;
+    mapped?;
+
     let mut process = 0_u32;
     // SAFETY: the ioctl writes four bytes (its number says so), which is the size of `process`.
     if unsafe { libc::ioctl(root.as_raw_fd(), libc::Ioctl::from(SERVER_PID), &raw mut process) } != 0 {

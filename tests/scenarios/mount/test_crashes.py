@@ -6,7 +6,6 @@ import shutil
 import socket
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import pytest
@@ -72,6 +71,21 @@ def test_only_what_has_lost_data_fails(cluster, top, program):
     assert [program.error_of(calls.sync, top / "unsynced") for _ in range(2)] == ["EIO", None]
     assert [program.error_of(call, unsynced) for call in (os.fsync, os.close)] == ["EIO", "EIO"]
     assert [(cluster.top / name).read_bytes() for name in ("synced", "mapped")] == [b"one++", b"new"]
+
+
+def test_only_the_first_unmount_reports_a_loss(cluster, top, program):
+    file = program(calls.create, top / "file", b"old")
+    program(calls.map_shared, file)
+    with cluster.frozen(DAEMON):
+        program(os.pwrite, file, b"new", 0)
+        program(calls.write_mapped, file, b"map")
+        cluster.kill("own")
+    wait_recovered(cluster)
+
+    # The kernel has an error for the mapped page, and the mount has one for the write.
+    program.kill()
+    assert "not everything could be written" in run("dfs-mount", "--unmount", top, check=False).stderr
+    run("dfs-mount", "--unmount", top)
 
 
 def test_a_process_that_has_lost_a_lock_writes_nothing_more(cluster, top, program):
@@ -165,11 +179,14 @@ def test_what_the_kernel_has_cached_follows_other_mounts(cluster, top, program):
 
 def waits_for_page(pid):
     places = run("sh", "-c", f"grep -h . /proc/{pid}/task/*/wchan", check=False).stdout
-    return re.search("folio_wait_bit|__folio_lock|wait_on_page_bit|__lock_page", places)
+    return re.search("folio_wait_bit|__folio_lock|wait_on_page_bit|__lock_page|wait_on_page_writeback", places)
 
 
 @pytest.mark.parametrize("survivor", ["watchdog", "holder"])
-def test_a_blocked_notification_does_not_cost_the_connection(cluster, top, program, survivor):
+def test_a_blocked_notification_does_not_cost_the_connection(cluster, survivor):
+    options = "hard,recover,write_memory=16MiB"
+    top = cluster.mount("own", options)
+    program = Actor({})
     if survivor == "holder":
         holder = subprocess.Popen(["dfs-mount", "--hold", top])
         wait_for("it is held", lambda: is_holder(holder.pid))
@@ -177,18 +194,22 @@ def test_a_blocked_notification_does_not_cost_the_connection(cluster, top, progr
 
     data = os.urandom(128 << 10)
     calls.write_synced(cluster.top / "file", data)
-    os.utime(cluster.top / "file", (0, time.time()))
-    file = program(os.open, top / "file", os.O_RDONLY | os.O_NOATIME)
+    mapped = program(calls.create, top / "mapped", data)
+    program(calls.map_shared, mapped)
+    filler = Actor({})
+    large = filler(calls.create, top / "large", b"")
 
-    # The read keeps the first page locked. An open invalidates that page, because the access time is old.
+    # The other mount's open makes this one write a page back, for which it has no memory.
     with cluster.frozen(DAEMON):
-        program.begin(os.pread, file, 1, 0)
-        wait_for("the read waits", lambda: waits_for_page(program.process.pid))
-        Actor({}).begin(os.open, top / "file", os.O_RDONLY)
+        filler.begin(os.write, large, bytes(32 << 20))
+        wait_for("the memory is full", lambda: (top / "large").stat().st_size >= 15 << 20)
+        assert not filler.has_returned(0.5)
+        program(calls.write_mapped, mapped, b"new")
+        Actor({}).begin(calls.read_file, cluster.top / "mapped")
         wait_for("the notification waits", lambda: waits_for_page(cluster.pid("own")))
         cluster.kill("own")
     if survivor == "holder":
-        run("dfs-mount", "-o", "hard,recover", "--log-file", cluster.logs / "own.log", top)
+        run("dfs-mount", "-o", options, "--log-file", cluster.logs / "own.log", top)
     wait_recovered(cluster)
     assert Actor({})(calls.read_file, top / "file") == data
 
