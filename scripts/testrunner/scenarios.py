@@ -50,6 +50,7 @@ FULL_TIMEOUTS = {
     "mount/memory": 2400,
     "mount/old_kernel": 3600,
     "compatibility": 2400,
+    "bytes/stress": 1800,
 }
 
 PYTHON_PACKAGES = ["pytest==9.2.0", "pytest-xdist==3.9.0", "boto3==1.45.8", "playwright==1.66.1", "grpcio==1.86.1"]
