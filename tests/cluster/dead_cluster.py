@@ -3,7 +3,7 @@
 dead_cluster.py prepare MOUNT                           files for one round
 dead_cluster.py soft MOUNT FILE BOUND COMMAND           COMMAND kills the cluster; every operation ends within BOUND seconds
 dead_cluster.py hard MOUNT FILE SECONDS COMMAND COMMAND … dead for SECONDS, then the second command brings it back: nothing fails
-dead_cluster.py hold MOUNT FILE [NAME]                  once FILE is there, keeps what an unmount has to deal with; blocks a notification for NAME
+dead_cluster.py hold MOUNT FILE [NAME]                  once FILE is there, keeps what an unmount has to deal with; fills the memory with NAME
 dead_cluster.py after MOUNT FILE                        what the operations of a round said is true once the cluster is back
 
 Each operation is a process of its own; FILE is where it is kept what each of them said.
@@ -379,39 +379,41 @@ def hard(top, file, seconds, kill, revive):
     print(f"{len(operations)} operations succeeded, {waited} of them waited; a process that waited was killed in {killed:.1f} s")
 
 
-def block_notification(fd):
-    """Makes a thread of dfs-mount wait in the kernel. A read keeps the first page locked, and an open invalidates that
-    page because the access time is old. `fd` has O_NOATIME."""
-    reader = threading.Thread(target=os.pread, args=(fd, 1, 0), daemon=True)
-    reader.start()
-    for _ in range(100):
-        with open(f"/proc/self/task/{reader.native_id}/wchan") as wchan:
-            if wchan.read().startswith(("folio_wait_bit", "wait_on_page_bit", "__lock_page")):
-                break
-        time.sleep(0.01)
-    # Not by name: a lookup may wait for the dead cluster, and the open would never begin.
-    threading.Thread(target=os.open, args=(f"/proc/self/fd/{fd}", os.O_RDONLY), daemon=True).start()
+def fill_memory(fd):
+    """Leaves a mount with write_memory=16MiB no room for the write-back of a page. Its invalidation then waits in the kernel."""
+    for _ in range((32 << 20) // BLOCK):
+        writer = threading.Thread(target=os.write, args=(fd, bytes(BLOCK)), daemon=True)
+        writer.start()
+        writer.join(0.5)
+        if writer.is_alive():
+            return
+    raise AssertionError("no write waits")
 
 
-def hold(top, go, unread=None):
+def hold(top, go, filler=None):
     """Keeps written bytes, a changed page of a shared mapping and, once the cluster is dead, a request on its way."""
     fd = os.open(f"{top}/held", os.O_RDWR | os.O_CREAT)
     write(f"{top}/held-map", block("was"))
-    mapped = mmap.mmap(os.open(f"{top}/held-map", os.O_RDWR), BLOCK)
+    mapped_fd = os.open(f"{top}/held-map", os.O_RDWR)
+    mapped = mmap.mmap(mapped_fd, BLOCK)
     # What needs the cluster, the right to keep changes and the pages, is had before.
     os.pwrite(fd, block("first"), 0)
     assert mapped[:BLOCK] == block("was")
     mapped[:BLOCK] = block("now")
     mapped.flush()
-    if unread:
-        unread_fd = os.open(f"{top}/{unread}", os.O_RDONLY | os.O_NOATIME)
+    if filler:
+        filler_fd = os.open(f"{top}/{filler}", os.O_WRONLY | os.O_CREAT)
+        os.write(filler_fd, b"x")
     print("ready", flush=True)
     while not os.path.exists(go):
         time.sleep(0.02)
     os.pwrite(fd, block("held"), 0)
+    if filler:
+        fill_memory(filler_fd)
     mapped[:BLOCK] = block("later")
-    if unread:
-        block_notification(unread_fd)
+    if filler:
+        # A truncating open first invalidates the page. Not by name: a lookup may wait for the dead cluster.
+        threading.Thread(target=os.open, args=(f"/proc/self/fd/{mapped_fd}", os.O_WRONLY | os.O_TRUNC), daemon=True).start()
     print("holds", flush=True)
     try:
         os.stat(f"{top}/never-looked-up")

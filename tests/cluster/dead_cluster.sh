@@ -74,17 +74,13 @@ wait_for 20 gone "$(second)" || fail "dfs-mount does not end"
 # Ends a mount while the cluster stands still and a program keeps changes, and sees how long that takes.
 holder=
 holds=0
-hold() { # OPTIONS [NAME]: with NAME, a notification for that file blocks in the kernel
+hold() { # OPTIONS [NAME]: with NAME, that file fills the mount's memory
     rm -f "$WORK/go"
     # What the last one said must not be taken for this one's word: the program opens its log when it gets to run.
     : >"$WORK/hold.log"
     # What a mount held that could not say goodbye is not to be had before its session's life is over.
     holds=$((holds + 1))
     mkdir "$MNT/hold$holds"
-    if (($# > 1)); then
-        dd if=/dev/urandom of="$MNT/hold$holds/$2" bs=128K count=1 conv=fsync status=none
-        touch -a -d '2 days ago' "$MNT/hold$holds/$2"
-    fi
     mount_second "$1"
     python3 "$PY" hold "$SECOND/hold$holds" "$WORK/go" "${@:2}" >"$WORK/hold.log" 2>&1 &
     holder=$!
@@ -92,8 +88,7 @@ hold() { # OPTIONS [NAME]: with NAME, a notification for that file blocks in the
     wait_for 30 grep -q ready "$WORK/hold.log" || { cat "$WORK/hold.log"; fail "the program that holds is not ready"; }
     STOP="'$FREEZE' $(daemons | tr '\n' ' ')"
     CONT="kill -CONT $(daemons | tr '\n' ' ')"
-    # The open that blocks needs the masters, unless they have sent something within 0.2 s. The caller stops them afterwards.
-    if (($# > 1)); then "$FREEZE" "$(pid chunkd-1)" "$(pid chunkd-2)" "$(pid chunkd-3)"; else eval "$STOP"; fi
+    eval "$STOP"
     touch "$WORK/go"
     wait_for 10 grep -q holds "$WORK/hold.log" || {
         # Where in the kernel it stands, and what the mount did last.
@@ -142,13 +137,12 @@ kill -TERM "$(second)"
 ended "hard, umount -f and SIGTERM" 20
 wait_for 60 again || fail "the cluster does not come back"
 
-# Leases have ended meanwhile, and the kernel is told to drop pages that programs are waiting for.
+# The kernel is told to drop a changed page for which the mount has no room.
 # A thread that waits for such a page survives SIGKILL until the watchdog aborts the connection.
-waits_for_page() { grep -qsE '^(folio_wait_bit|__folio_lock|wait_on_page_bit|__lock_page)' "/proc/$(second)"/task/*/wchan; }
+waits_for_page() { grep -qsE '^(folio_wait_bit|__folio_lock|wait_on_page_bit|__lock_page|fuse_wait_on_page_writeback)' "/proc/$(second)"/task/*/wchan; }
 if [[ -e /sys/fs/fuse/connections/$(stat -c %Ld "$MNT") ]] || as_root "a watchdog without a mounted fusectl"; then
-    hold hard unread
+    hold hard,write_memory=16MiB filler
     wait_for 10 waits_for_page || { grep -H . "$WORK/hold.log" "/proc/$holder"/task/*/wchan "$WORK/second.log"; fail "no notification is blocked"; }
-    eval "$STOP"
 else
     hold hard
 fi
