@@ -69,7 +69,7 @@ def test_backup_programs_read_only_what_has_changed(cluster):
         cluster.run("dfs-mount", "--takeover", place)
         assert identities(place) == identities(cluster.top / "d")
 
-        tar = ["tar", "-g", cluster.work / "state", "--no-check-device", "-cvf", cluster.work / "archive"]
+        tar = ["tar", "-g", cluster.work / "tar-state", "--no-check-device", "-cvf", cluster.work / "archive"]
         archived = [path for path in run(*tar, "-C", place, ".").stdout.split() if not path.endswith("/")]
         summary = json.loads(restic("backup", "--json", place).stdout.splitlines()[-1])
         cluster.run("dfs-mount", "--unmount", place)
