@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from . import aliases, cargo, checks, scenarios, scheduler, tools
+from . import cargo, checks, scenarios, scheduler, tools
 from .part import Counting, Outcome, Part, SetupError
 from .paths import ROOT, TARGET
 from .report import Report
@@ -27,11 +27,10 @@ GATE_PROPERTY_CASES = 16
 
 
 def select(known: list[str], wanted: list[str]) -> list[str]:
-    """The parts that the names stand for: a part's name, its family's, or a former one. None selects all."""
+    """The parts that the names stand for: a part's name, or its family's. None selects all."""
     selected = set()
     for name in wanted:
-        meanings = {name, *aliases.expand(name)}
-        matches = {part for part in known if meanings & {part, part.split("/")[0]}}
+        matches = {part for part in known if name in (part, scenarios.family(part))}
         if not matches:
             raise LookupError(name)
         selected |= matches

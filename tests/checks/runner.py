@@ -9,7 +9,7 @@ import unittest
 from pathlib import Path
 from unittest import mock
 
-from testrunner import aliases, checks, loads, scenarios, scheduler
+from testrunner import checks, loads, scenarios, scheduler
 from testrunner.__main__ import select
 from testrunner.part import Counting, Part
 from testrunner.paths import ROOT
@@ -140,7 +140,7 @@ class Selection(unittest.TestCase):
         self.assertLessEqual({*loads.LOADS, *loads.FULL_LOADS, *scenarios.FULL_WORKERS, *scenarios.FULL_ONLY}, known)
 
         tables = [scenarios.CRATES, scenarios.EXTRA_PACKAGES, scenarios.FULL_TIMEOUTS, scenarios.NEED_S3_SERVER]
-        named = set().union(*tables, *aliases.ALIASES.values())
+        named = set().union(*tables)
         self.assertEqual(named - known - set(map(scenarios.family, known)), set())
         for name in filter(scenarios.is_script, known):
             self.assertTrue(os.access(scenarios.FILES[name][0], os.X_OK), name)
@@ -148,11 +148,6 @@ class Selection(unittest.TestCase):
     def test_every_scenario_module_belongs_to_a_part(self):
         in_parts = {path for paths in scenarios.FILES.values() for path in paths}
         self.assertEqual(set(ROOT.glob("tests/scenarios/**/test_*.py")) - in_parts, set())
-
-    def test_former_names_select_the_same_tests(self):
-        known = ["cluster/cli", "tier/a", "tier/b", "mount/names", "mount/new"]
-        self.assertEqual(select(known, ["cluster/tier"]), ["tier/a", "tier/b"])
-        self.assertEqual(select(known, ["cluster"]), known[:4])
 
     def test_the_gate_has_every_feature_and_no_earlier_release(self):
         gate = scenarios.names(full=False)
