@@ -11,9 +11,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from . import cargo, checks, scenarios, scheduler, tools
+from . import cargo, changes, checks, crates, scenarios, scheduler, tools
 from .part import Counting, Outcome, Part, SetupError
-from .paths import ROOT, TARGET
+from .paths import ROOT
 from .report import Report
 
 # Settings that would change what the gate tests, by the family that reads them.
@@ -22,6 +22,14 @@ FULL_SETTINGS = {
     "faults": ["DFS_FAULT_SEED", "DFS_FAULT_SECONDS"],
 }
 SIMULATOR = "tests/sim"
+# The tests of the simulator that `changed` runs, each with one seed.
+FEW_SEED_TESTS = [
+    "no_seed_breaks_an_invariant",
+    "what_was_synced_survives_power_cuts",
+    "histories_of_shared_names_and_files_are_linearizable",
+    "data_keeps_its_protection_in_every_form",
+    "outages_lose_no_data_and_give_no_lock_two_holders",
+]
 # Random cases for each property test in the gate. Most have 256 or more of their own.
 GATE_PROPERTY_CASES = 16
 
@@ -47,22 +55,37 @@ def timed(report: Report, name: str) -> Iterator[None]:
     report.add(Outcome(name, seconds=time.monotonic() - began, cpu_seconds=cpu_seconds))
 
 
-def rust_tests(binaries: list[cargo.TestBinary], selected: list[str], processors: int) -> Iterator[Part]:
-    if not any(binary.name == SIMULATOR for binary in binaries):
+def rust_part(name: str, binary: cargo.TestBinary, processors: int) -> Part:
+    return Part(
+        name,
+        [str(binary.path)],
+        load=processors / 2,
+        counting=Counting.LIBTEST,
+        env={"CARGO_MANIFEST_DIR": str(binary.package)},
+        cwd=binary.package,
+    )
+
+
+def simulator_part(name: str, binaries: list[cargo.TestBinary], processors: int) -> Part:
+    binary = next((binary for binary in binaries if binary.name == SIMULATOR), None)
+    if binary is None:
         raise SetupError("cargo has not built the simulator")
+
+    part = rust_part(name, binary, processors)
+    part.command.append("--show-output")
+    part.timeout = 4 * 3600
+    part.background = True
+    if name == changes.FEW_SEEDS:
+        part.command += ["--exact", *FEW_SEED_TESTS]
+        part.env["DFS_SIM_SEED"] = "1"
+        part.chosen_tests = len(FEW_SEED_TESTS)
+    return part
+
+
+def unit_parts(selected: list[str], binaries: list[cargo.TestBinary], processors: int) -> Iterator[Part]:
     for binary in binaries:
-        simulator = binary.name == SIMULATOR
-        if ("sim" if simulator else "unit") in selected:
-            yield Part(
-                "sim" if simulator else f"unit/{binary.name}",
-                [str(binary.path), *(["--show-output"] if simulator else [])],
-                timeout=4 * 3600 if simulator else 1200,
-                load=processors / 2,
-                background=simulator,
-                counting=Counting.LIBTEST,
-                env={"CARGO_MANIFEST_DIR": str(binary.package)},
-                cwd=binary.package,
-            )
+        if binary.name != SIMULATOR and f"unit/{binary.package.relative_to(ROOT)}" in selected:
+            yield rust_part(f"unit/{binary.name}", binary, processors)
 
 
 def prepare(selected: list[str], report: Report, processors: int, *, full: bool) -> list[Part]:
@@ -80,14 +103,15 @@ def prepare(selected: list[str], report: Report, processors: int, *, full: bool)
     with timed(report, "build"):
         env |= scenarios.build_releases(chosen)
         cargo.adopt()
-        families: list[str] = [name for name in ("unit", "sim") if name in selected]
-        if full and "sim" in families:
-            families.remove("sim")
-            tests += rust_tests(cargo.build_optimised_simulator(), ["sim"], processors)
-        if families or (need_programs and not programs and not full):
-            tests += rust_tests(cargo.build_tests(), families, processors)
+        simulations = [name for name in selected if scenarios.family(name) == "sim"]
+        if full and simulations:
+            tests.append(simulator_part(simulations.pop(), cargo.build_optimised_simulator(), processors))
+        if simulations or any(scenarios.family(name) == "unit" for name in selected):
+            binaries = cargo.build_tests()
+            tests += unit_parts(selected, binaries, processors)
+            tests += [simulator_part(name, binaries, processors) for name in simulations]
         if need_programs and not programs:
-            programs = cargo.build_release() if full else TARGET / cargo.PROFILE
+            programs = cargo.build_release() if full else cargo.build_programs()
     if programs:
         env["DFS_BIN_DIR"] = str(programs.resolve())
     for part in static:
@@ -96,23 +120,54 @@ def prepare(selected: list[str], report: Report, processors: int, *, full: bool)
     return [*(scenarios.part(name, env, full=full) for name in chosen), *tests, *static]
 
 
+def known_parts(*, full: bool) -> list[str]:
+    static = [f"check/{name}" for name in (checks.FULL if full else checks.GATE)]
+    units = [f"unit/{folder}" for folder in crates.FOLDERS]
+    return [*static, *units, "sim", *scenarios.names(full=full)]
+
+
+def choose(words: list[str], since: str | None) -> list[str]:
+    """The parts that the command line asks for."""
+    full = "full" in words
+    known = known_parts(full=full)
+    names = [word for word in words if word not in ("full", "changed")]
+    try:
+        named = select(known, names)
+    except LookupError as error:
+        raise SetupError(f"no part is named {error}: see scripts/test {'full ' * full}--list") from error
+
+    if "changed" not in words:
+        if since is not None:
+            raise SetupError("--since needs the word changed")
+        return named
+    if full or names:
+        raise SetupError("changed chooses the parts itself, and takes no other word")
+
+    base = since or changes.default_base()
+    changed = changes.paths(base)
+    if not changed:
+        raise SetupError(f"nothing has changed since {base}: name an earlier commit with --since")
+    return changes.affected(changed, known)
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(
         prog="scripts/test",
-        usage="%(prog)s [full] [PART ...] [--list] [--verbose]",
-        description="Runs the test gate, or with `full` every test at full size. Exit status: 0 passed, 1 failed, 2 bad input.",
+        usage="%(prog)s [full] [PART ...] [OPTIONS]\n       %(prog)s changed [--since COMMIT] [OPTIONS]",
+        description="Runs the test gate; with `full` every test at full size; with `changed` what a change can affect. "
+        "Exit status: 0 passed, 1 failed, 2 bad input.",
         epilog="docs/TESTING.md has the settings.",
     )
     parser.add_argument("parts", nargs="*", metavar="PART", help="a family such as unit or tier, or one part such as posix/fsx")
+    parser.add_argument("--since", metavar="COMMIT", help="where the change begins (default: the upstream branch, or else main)")
     parser.add_argument("--list", action="store_true", help="print the names of the parts and run nothing")
     parser.add_argument("-v", "--verbose", action="store_true", help="print the output of parts that pass, too")
     arguments = parser.parse_intermixed_args()
     full = "full" in arguments.parts
-    known = [*(f"check/{name}" for name in (checks.FULL if full else checks.GATE)), "unit", "sim", *scenarios.names(full=full)]
     try:
-        selected = select(known, [name for name in arguments.parts if name != "full"])
-    except LookupError as error:
-        print(f"scripts/test: no part is named {error}: see scripts/test {'full ' * full}--list", file=sys.stderr)
+        selected = choose(arguments.parts, arguments.since)
+    except SetupError as error:
+        print(f"scripts/test: {error}", file=sys.stderr)
         return 2
     if arguments.list:
         print(*selected, sep="\n")

@@ -84,6 +84,13 @@ def build_tests() -> list[TestBinary]:
     return _build_tests("--bins", "--tests")
 
 
+def build_programs() -> Path:
+    """Builds only the programs of `build_tests`, and returns their directory."""
+    # Without any test, cargo would leave out the features of the dev-dependencies and compile everything again.
+    _build_tests("--bins", "--test", "systemd")
+    return TARGET / PROFILE
+
+
 def build_optimised_simulator() -> list[TestBinary]:
     """Builds only the simulator. It shares the dependencies of `build_tests`."""
     return _build_tests("--config", ".cargo/simulator.toml", "--test", "sim")
@@ -97,7 +104,8 @@ def _build_tests(*targets: str) -> list[TestBinary]:
     for message in messages:
         if message["reason"] == "compiler-artifact" and message["profile"]["test"]:
             package, target = Path(message["manifest_path"]).parent, message["target"]
-            name = package.name if target["kind"] == ["lib"] else f"{package.name}/{target['name']}"
+            folder = str(package.relative_to(ROOT))
+            name = folder if target["kind"] == ["lib"] else f"{folder}/{target['name']}"
             binaries.append(TestBinary(name, Path(message["executable"]), package))
     return sorted(binaries, key=lambda binary: binary.name)
 

@@ -36,6 +36,8 @@ class Part:
     # As root it gets a network namespace with only a loopback device, so no other part takes its ports.
     own_network: bool = False
     counting: Counting = Counting.WHOLE
+    # How many tests the command names, if it does not run all of a Rust test binary.
+    chosen_tests: int | None = None
     env: dict[str, str] = field(default_factory=dict)
     cwd: Path = ROOT
     # Why it cannot run here, if it cannot.
@@ -80,7 +82,7 @@ def judge(part: Part, status: int, output: str) -> Outcome:
         results = re.findall(r"^test result: \w+\. (\d+) passed; (\d+) failed; \d+ ignored; \d+ measured; (\d+) filtered", output, re.MULTILINE)
         if results:
             outcome.passed, outcome.failed, filtered = map(int, results[-1])
-            if filtered:
+            if filtered and outcome.passed != part.chosen_tests:
                 outcome.cause = outcome.cause or f"{filtered} tests were filtered out"
         else:
             outcome.cause = outcome.cause or "no test result"

@@ -6,12 +6,13 @@ import os
 import tempfile
 import time
 import unittest
+from fnmatch import fnmatchcase
 from pathlib import Path
 from unittest import mock
 
-from testrunner import checks, loads, scenarios, scheduler
-from testrunner.__main__ import select
-from testrunner.part import Counting, Part
+from testrunner import changes, checks, crates, loads, scenarios, scheduler
+from testrunner.__main__ import choose, known_parts, select
+from testrunner.part import Counting, Part, SetupError
 from testrunner.paths import ROOT
 from testrunner.report import Report
 
@@ -88,6 +89,11 @@ class Verdicts(unittest.TestCase):
         ]:
             with self.subTest(script):
                 self.check([shell(script, counting=Counting.LIBTEST)], passes, f"{totals}, 0 skipped")
+
+    def test_each_of_the_chosen_rust_tests_must_run(self):
+        for ran, passes, totals in [(2, True, "2 passed, 0 failed"), (1, False, "1 passed, 1 failed")]:
+            part = shell(f"echo '{RESULT.format(ran, 0, 6)}'", counting=Counting.LIBTEST, chosen_tests=2)
+            self.check([part], passes, f"{totals}, 0 skipped")
 
     def test_pytest_tests_count_one_by_one(self):
         for script, passes, totals in [
@@ -168,6 +174,55 @@ class Selection(unittest.TestCase):
             for line, language in [("#!/bin/sh -e", "shell"), ("#!/usr/bin/env bash", "shell"), ("#!/usr/bin/python3", "python"), ("sh", None)]:
                 script.write_text(f"{line}\n")
                 self.assertEqual(checks.language(script), language)
+
+
+class Changes(unittest.TestCase):
+    KNOWN = known_parts(full=False)
+    FILES = changes.git("ls-files").stdout.splitlines()
+
+    def affected(self, *paths):
+        return set(changes.affected(list(paths), self.KNOWN))
+
+    def test_a_page_of_the_manual_needs_its_check_and_the_scenarios_that_read_it(self):
+        self.assertEqual(self.affected("README.md", "docs/GLOSSARY.md") - {"install/three_machines"}, {"check/docs"})
+        self.assertIn("monitoring/jobs", self.affected("docs/operations/jobs.md"))
+
+    def test_a_crate_needs_its_own_unit_tests_and_seeds_if_it_is_simulated(self):
+        of_job = self.affected("master/src/chunks/gc/run.rs")
+        self.assertLessEqual({"check/format", "check/clippy", "unit/master", changes.FEW_SEEDS, "cluster/space"}, of_job)
+        self.assertFalse({"unit/client", "sim", "gateway/s3"} & of_job)
+        self.assertNotIn(changes.FEW_SEEDS, self.affected("cli/src/main.rs"))
+
+    def test_a_test_needs_itself_and_a_helper_its_users(self):
+        self.assertEqual(self.affected("tests/scenarios/tier/test_copies.py"), {"check/docs", "check/ruff", "check/mypy", "tier/copies"})
+        self.assertLessEqual({"journal/replay", "journal/safety"}, self.affected("tests/scenarios/journal/conftest.py"))
+        self.assertIn("faults/outages", self.affected("tests/faults/outages/test_fencing.py"))
+        self.assertIn("posix/promises", self.affected("tests/posix/promises.py"))
+
+    def test_every_rule_matches_a_file_and_names_parts_of_the_gate(self):
+        names = {*self.KNOWN, *map(scenarios.family, self.KNOWN), changes.FEW_SEEDS}
+        for pattern, parts in changes.RULES.items():
+            self.assertTrue(any(fnmatchcase(name, pattern) for name in self.FILES), pattern)
+            self.assertLessEqual(set(parts), names, pattern)
+
+    def test_every_crate_of_the_product_has_a_scenario(self):
+        for folder in crates.FOLDERS:
+            if not folder.startswith("tests"):
+                self.assertTrue(self.affected(f"{folder}/src/new.rs") & scenarios.FILES.keys(), folder)
+
+    def test_a_change_has_committed_edited_removed_and_new_files(self):
+        with tempfile.TemporaryDirectory() as folder, mock.patch.object(changes, "ROOT", Path(folder)):
+            commit = "git add . && git -c user.name=test -c user.email=test@localhost commit -qm step"
+            script = f"git init -qb main && echo 1 | tee same edited removed && {commit} && git switch -qc work"
+            self.assertTrue(*run(shell(script, cwd=folder)))
+            with self.assertRaisesRegex(SetupError, "nothing has changed since main"):
+                choose(["changed"], None)
+
+            script = f"touch committed && {commit} && echo 2 >edited && rm removed && touch 'a new one'"
+            self.assertTrue(*run(shell(script, cwd=folder)))
+            self.assertEqual(changes.paths("main"), ["a new one", "committed", "edited", "removed"])
+            with self.assertRaisesRegex(SetupError, "cannot compare with --cached"):
+                choose(["changed"], "--cached")
 
 
 if __name__ == "__main__":
