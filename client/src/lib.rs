@@ -18,14 +18,13 @@
 //!
 //! # Stability
 //!
-//! Later releases keep every public item. The messages in [`v1`] gain fields and variants, so build them
-//! with `..Default::default()` and match them with a wildcard. `docs/reference/client-library.md` has the
-//! details, and describes errors and durability.
+//! The next release keeps what this documentation shows. The messages in [`v1`] gain fields and variants, so
+//! build them with `..Default::default()` and match them with a wildcard. `docs/reference/client-library.md`
+//! has the details, and describes errors and durability.
 //!
 //! # Below the facade
 //!
-//! The mount and the `dfs` command use the inode-based [`Client`]. Other programs should not need the
-//! modules behind it, and most are hidden from this documentation.
+//! The mount and the `dfs` command use the inode-based [`Client`]. The modules behind it are private.
 //!
 //! | module | job |
 //! |---|---|
@@ -43,32 +42,24 @@
 mod async_meta;
 #[doc(hidden)]
 pub mod audit_events;
-#[doc(hidden)]
-pub mod cache;
-#[doc(hidden)]
-mod compat;
+mod cache;
 pub mod config;
 mod credential_search;
-#[doc(hidden)]
-pub mod data;
+mod data;
 mod facade;
 mod failures;
 pub mod history;
 mod journal;
-#[doc(hidden)]
-pub mod leases;
-#[doc(hidden)]
-pub mod master;
+mod leases;
+mod master;
 #[doc(hidden)]
 pub mod mount_ioctl;
 #[doc(hidden)]
 pub mod named_locks;
 mod private_dir;
-#[doc(hidden)]
-pub mod session;
+mod session;
 pub mod settings;
-#[doc(hidden)]
-pub mod vfs;
+mod vfs;
 
 #[doc(inline)]
 pub use config::ClientConfig;
@@ -97,5 +88,11 @@ pub use vfs::{
     Client, Closing, Entry, HandleErrors, Journal, Kernel, OpenFile, OpenFlags, Privileges, SeekKind,
 };
 
+/// What `dfs-mount` and the other programs of dfs need beyond the API. It changes without notice.
 #[doc(hidden)]
-pub use compat::{ReadsHere, read, write};
+pub mod internal {
+    pub use crate::data::read::block_cache::{BlockCache, Size as BlockCacheSize};
+    pub use crate::leases::{LeasePin, LeaseTerm};
+    pub use crate::session::{Call, EnteredCall, Holding, LockKey, Process, Program, Purpose};
+    pub use crate::vfs::{CLOSE_TIMEOUT, removals};
+}

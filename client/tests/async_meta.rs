@@ -21,7 +21,7 @@ async fn own_dir(client: &Client, name: &str) -> InodeNo {
     for number in 0.. {
         let made = client.create(&root(), new(ROOT, &format!("{name}{number}"), v1::Kind::Dir)).await;
         let dir = ino(&made.expect("made").attr);
-        if client.told_early() > 0 {
+        if client.async_op_count() > 0 {
             return dir;
         }
     }
@@ -150,7 +150,7 @@ async fn asynchronous_results_match_what_the_masters_apply() {
     }
 
     same_for_both(&client, &other, &dirs, &names, &xattrs).await;
-    let early = client.told_early();
+    let early = client.async_op_count();
     assert!(
         refused > 0 && early > u64::try_from(rounds).expect("positive") / 3,
         "{refused} refused, {early} asynchronous"
@@ -211,7 +211,7 @@ async fn a_file_that_is_not_made_yet_is_written_closed_read_and_removed() {
     let other = cluster.client().await;
     let dir = own_dir(&client, "d").await;
     let flags = OpenFlags { read: true, write: true, ..OpenFlags::default() };
-    let before = client.told_early();
+    let before = client.async_op_count();
 
     for number in 0..200 {
         let name = format!("f{number}");
@@ -233,7 +233,7 @@ async fn a_file_that_is_not_made_yet_is_written_closed_read_and_removed() {
         }
     }
 
-    assert!(client.told_early() >= before + 200, "{} asynchronous", client.told_early() - before);
+    assert!(client.async_op_count() >= before + 200, "{} asynchronous", client.async_op_count() - before);
     for number in 0..200 {
         let name = if number % 3 == 1 { format!("g{number}") } else { format!("f{number}") };
         let found = other.lookup(&root(), dir, name.as_bytes()).await;
@@ -275,7 +275,7 @@ async fn the_rename_of_an_existing_file_waits_for_the_master() {
         renamed.await.expect("renamed");
     }
 
-    assert_eq!(client.told_early(), 0, "another client could claim the same files");
+    assert_eq!(client.async_op_count(), 0, "another client could claim the same files");
     client.shutdown().await.expect("clean end");
 }
 
@@ -298,13 +298,13 @@ async fn a_file_reopened_for_writing_is_renamed_without_a_query() {
         let file = client.open(&cred, ino(&made.attr), write).await.expect("opened");
         client.release(file).await.expect("closed");
 
-        let before = client.told_early();
+        let before = client.async_op_count();
         // As the kernel does.
         client.lookup(&cred, dir, name.as_bytes()).await.expect_err("free");
 
         let renamed = client.rename(&cred, dir, old.as_bytes(), dir, name.as_bytes(), false, false);
         renamed.await.expect("renamed");
-        early += client.told_early() - before;
+        early += client.async_op_count() - before;
     }
 
     assert!(early > FILES * 3 / 4, "{early} of {FILES} asynchronous");
@@ -370,7 +370,7 @@ async fn attributes_of_existing_files_are_set_without_a_query_for_each() {
         xattr.await.expect("set");
     }
 
-    let early = client.told_early();
+    let early = client.async_op_count();
     assert!(early > 1000, "{early} of 1200 asynchronous");
     for entry in page.entries.iter().rev() {
         assert_eq!(other.getattr(InodeNo(entry.ino)).await.expect("there").uid, 5);
@@ -493,11 +493,11 @@ async fn a_written_file_is_linked_and_renamed_at_once_and_its_name_never_precede
         client.release(file).await.expect("released");
     }
 
-    let early = client.told_early();
+    let early = client.async_op_count();
     store(320, 620, true).await;
     // Made and linked and removed, or made and renamed, and each has an attribute: 1,050. When a busy machine
     // keeps the master silent for a moment, it is waited for.
-    let early = client.told_early() - early;
+    let early = client.async_op_count() - early;
     assert!(early > 850, "{early} asynchronous");
     client.sync().await.expect("synced");
     for number in (0..620).rev() {
@@ -523,7 +523,7 @@ async fn permissions_are_enforced_and_a_sync_waits_for_durability() {
     let cluster = Cluster::start(Shape::default()).await;
     let client = cluster.client().await;
     let dir = own_dir(&client, "d").await;
-    let before = client.told_early();
+    let before = client.async_op_count();
     for name in [&b"."[..], b"..", b"a/b", b""] {
         let what = v1::Create { name: name.to_vec().into(), ..new(dir, "x", v1::Kind::Dir) };
         client.create(&root(), what).await.expect_err("no name");
@@ -531,13 +531,13 @@ async fn permissions_are_enforced_and_a_sync_waits_for_durability() {
 
     let denied = client.create(&user(5), new(dir, "x", v1::Kind::File)).await.expect_err("denied");
     assert_eq!(denied.code, ErrorCode::ErrorAccess);
-    assert_eq!(client.told_early(), before);
+    assert_eq!(client.async_op_count(), before);
 
     let careful = cluster.client_with(|config| config.sync_names = true).await;
     for number in 0..5 {
         careful.create(&root(), new(ROOT, &format!("c{number}"), v1::Kind::Dir)).await.expect("made");
     }
-    assert_eq!(careful.told_early(), 0);
+    assert_eq!(careful.async_op_count(), 0);
 }
 
 /// Among many changes one of a kind that always waits would not be missed.
@@ -553,9 +553,9 @@ async fn no_kind_of_change_waits_for_the_masters() {
     let mut early = BTreeSet::new();
     // When a busy machine keeps the master silent for a moment, it is waited for.
     for round in 0..100 {
-        let mut last_count = client.told_early();
+        let mut last_count = client.async_op_count();
         let mut did = |kind: &'static str| {
-            let now = client.told_early();
+            let now = client.async_op_count();
             if now > last_count {
                 early.insert(kind);
             }
@@ -755,12 +755,12 @@ async fn a_rename_that_may_claim_one_of_the_clients_own_files_waits_for_the_mast
     let taken = own_dir(&client, "taken").await;
     let is_early = async |old: &str, to, new: &str| {
         client.lookup(&root(), to, new.as_bytes()).await.expect_err("free");
-        let before = client.told_early();
+        let before = client.async_op_count();
         client
             .rename(&root(), queue, old.as_bytes(), to, new.as_bytes(), false, false)
             .await
             .expect("renamed");
-        client.told_early() > before
+        client.async_op_count() > before
     };
 
     let mut published_early = false;

@@ -690,7 +690,7 @@ async fn reading_all_files_of_a_directory_takes_few_requests() {
     let asked = reader.requests() - before;
     assert!(asked < FILES / 5, "{asked} requests for {FILES} files");
 
-    let reads = reader.reads_asked();
+    let reads = reader.daemon_read_count();
     assert!(reads < FILES / 5, "{reads} reads for {FILES} files that lie one after the other");
 }
 
@@ -721,10 +721,10 @@ async fn a_cold_random_read_in_an_open_file_is_one_message() {
     let file = reader.open(&root(), ino, READ).await.expect("open");
     // Not in order, and far from each other.
     for at in [9_usize, 3, 7, 1, 5].map(|mib| (mib << 20) + 12_288) {
-        let before = (reader.reads_asked(), reader.requests());
+        let before = (reader.daemon_read_count(), reader.requests());
         let part = reader.read(&file, at as u64, 4096).await.expect("read");
         assert!(part == data[at..at + 4096]);
-        let now = (reader.reads_asked(), reader.requests());
+        let now = (reader.daemon_read_count(), reader.requests());
         assert_eq!((now.0 - before.0, now.1 - before.1), (1, 0), "daemons and masters asked at {at}");
     }
     reader.release(file).await.expect("closed");

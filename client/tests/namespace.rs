@@ -1,6 +1,5 @@
 //! Names and attributes, from the client to a real master and back.
 
-mod compat;
 mod facade;
 mod manual;
 mod support;

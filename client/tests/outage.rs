@@ -251,7 +251,7 @@ async fn changes_that_do_not_conflict_cost_no_data() {
 async fn append_once(daemon: Passes, is_moved: bool, first_commit: impl AsyncFn(&Outage, &OpenFile)) {
     let outage = Outage::start(false).await;
     let log = outage.file("log").await;
-    assert!(outage.ours.noted() > 0, "fsync prepares its commit");
+    assert!(outage.ours.prepared_commit_count() > 0, "fsync prepares its commit");
     append(&outage.ours, &log, "one.").await;
     outage.master(Passes::Requests);
     outage.daemons(daemon);

@@ -77,16 +77,16 @@ async fn sealed_local_chunks_are_read_directly_and_corruption_is_left_to_the_dae
     writer.release(file).await.expect("closed");
 
     let asks = cluster.client_with(|config| config.local_reads = false).await;
-    assert!(read(&asks).await == data && asks.reads_here().all == 0);
+    assert!(read(&asks).await == data && asks.short_circuit_reads().all == 0);
     let reads = cluster.client().await;
     // Excludes the first readahead, which starts before any daemon has reported where its files are.
     let near = cluster.client_with(|config| config.readahead = 0).await;
     assert!(read(&reads).await == data && read(&near).await == data);
-    assert!(near.reads_here().all >= 4, "{:?}", near.reads_here());
+    assert!(near.short_circuit_reads().all >= 4, "{:?}", near.short_circuit_reads());
     // Without a cache of its own every read goes to a file, and soon to one that was prefetched.
     let scattered = cluster.client_with(|config| config.read_cache = 0).await;
     read_at_random(&scattered, &data).await;
-    let counted = scattered.reads_here();
+    let counted = scattered.short_circuit_reads();
     assert!(counted.all > 1000, "{counted:?}");
     assert!(counted.at_once > 0 || !reports_page_cache_residency(cluster.dir.path()), "{counted:?}");
 

@@ -7,7 +7,7 @@ use crate::node::{self, Node};
 use crate::service;
 use clap::{Parser, Subcommand, ValueEnum};
 use csi_tonic::Code;
-use dfs_client::vfs::CLOSE_TIMEOUT;
+use dfs_client::internal::CLOSE_TIMEOUT;
 use dfs_client::{ClientConfig, settings};
 use dfs_env::Env;
 use dfs_env::tls::Credential;

@@ -103,7 +103,7 @@ async fn directory(clients: &[Client; 2]) -> Outcome<u64> {
         Ok(client.unlink(ROOT, InodeNo::ROOT, name.as_bytes()).await?)
     };
     let changes = race("the directory", churn).await?;
-    let asynchronous: u64 = clients.iter().map(Client::told_early).sum();
+    let asynchronous: u64 = clients.iter().map(Client::async_op_count).sum();
     assert!(4 * asynchronous > 3 * changes, "{asynchronous} of {changes} changes were asynchronous");
 
     let [maker, remover] = clients;
@@ -112,14 +112,14 @@ async fn directory(clients: &[Client; 2]) -> Outcome<u64> {
         maker.create(ROOT, new_file(&name)).await?;
     }
     sleep(Duration::from_secs(1)).await;
-    let before = remover.told_early();
+    let before = remover.async_op_count();
     for name in names.clone() {
         remover.unlink(ROOT, InodeNo::ROOT, name.as_bytes()).await?;
     }
     assert!(
-        remover.told_early() - before > 180,
+        remover.async_op_count() - before > 180,
         "{} of 200 removals were asynchronous",
-        remover.told_early() - before
+        remover.async_op_count() - before
     );
     for name in names {
         assert!(maker.lookup(ROOT, InodeNo::ROOT, name.as_bytes()).await.is_err(), "{name} is still cached");

@@ -340,7 +340,7 @@ fn start_client(
             let mut noted = 0;
             while !worker.state.lock().over {
                 worker.step().await.map_err(|what| format!("{name}: {what}"))?;
-                let all = (worker.client.sent_again(), worker.client.noted());
+                let all = (worker.client.replayed_op_count(), worker.client.prepared_commit_count());
                 worker.with(|dir| {
                     dir.sent_again += all.0 - std::mem::replace(&mut sent_again, all.0);
                     dir.noted += all.1 - std::mem::replace(&mut noted, all.1);

@@ -58,7 +58,11 @@ async fn follow_model(writer: &Client, reader: &Client, seed: u64) -> Outcome<()
         assert_eq!(writer.getattr(file.ino).await?.size, model.len() as u64, "step {step}");
     }
 
-    assert!(writer.told_early() > STEPS / 8, "only {} resizes were asynchronous", writer.told_early());
+    assert!(
+        writer.async_op_count() > STEPS / 8,
+        "only {} resizes were asynchronous",
+        writer.async_op_count()
+    );
     Ok(writer.fsync(file.ino).await?)
 }
 
@@ -94,10 +98,10 @@ fn lose_session(site: &mut Site<'_>, seed: u64) -> Result<(), Violation> {
         sleep(Duration::from_millis(150)).await;
         turmoil::partition(host.as_str(), master.as_str());
 
-        let before = client.told_early();
+        let before = client.async_op_count();
         client.open(ROOT, files[0].ino, TRUNCATE).await?;
         client.fallocate(ROOT, &files[1], 0, 9000, false, false, false).await?;
-        assert_eq!(client.told_early() - before, 2);
+        assert_eq!(client.async_op_count() - before, 2);
         for file in &files {
             client.write(file, 0, b"late", &Privileges::Keep).await?;
         }

@@ -706,9 +706,9 @@ fn start_client(
         {
             let mut histories = histories.lock();
             histories.finished += 1;
-            histories.told_early += client.told_early();
-            histories.noted += client.noted();
-            histories.locked_alone += client.locked_alone();
+            histories.told_early += client.async_op_count();
+            histories.noted += client.prepared_commit_count();
+            histories.locked_alone += client.local_lock_count();
         }
 
         // Nobody leaves while others work: a session that ends says nothing about leases.

@@ -411,10 +411,10 @@ fn start_client(
         {
             let mut progress = progress.lock();
             progress.operations += workload.done;
-            progress.told_early += client.told_early();
-            progress.noted += client.noted();
-            progress.sent_again += client.sent_again();
-            progress.reads_here += client.reads_here().all;
+            progress.told_early += client.async_op_count();
+            progress.noted += client.prepared_commit_count();
+            progress.sent_again += client.replayed_op_count();
+            progress.reads_here += client.short_circuit_reads().all;
             // A world with history also changes the directory outside the workload.
             progress.acknowledged.extend(historian.is_none().then(|| workload.name_changes()));
             progress.models.push((name, workload.into_model()));

@@ -19,8 +19,6 @@ mod in_flight_mutations;
 mod listing_updates;
 mod names;
 
-#[doc(hidden)]
-pub use crate::compat::cache::*;
 use crate::leases::{LeaseTerm, Leases, Seen};
 use bytes::Bytes;
 use dfs_proto::InodeNo;
@@ -161,7 +159,9 @@ struct CachedName {
 /// The version of a cached directory listing: the lease term, and this client's count of changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Edition {
+    /// The lease under which it was read.
     pub term: LeaseTerm,
+    /// The changes since.
     pub changes: u64,
 }
 

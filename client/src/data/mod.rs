@@ -12,8 +12,6 @@ mod tests;
 pub mod write;
 
 use crate::async_meta::ordered_queue::QueuePosition;
-#[doc(hidden)]
-pub use crate::compat::data::*;
 use crate::leases::Leases;
 use crate::master::Master;
 use bytes::{Bytes, BytesMut};
@@ -122,6 +120,7 @@ impl DataPlane {
     ///
     /// # Errors
     /// As [`DataPlane::try_write`], and ErrorIo when no memory came free within the operation time-out.
+    #[cfg(test)]
     pub async fn write(&self, ino: InodeNo, offset: u64, data: &[u8], under: Under<'_>) -> FsResult<usize> {
         Ok(self.writer.write(ino, offset, data, under).await?)
     }
@@ -140,6 +139,7 @@ impl DataPlane {
     /// # Errors
     /// ErrorNoSpace, ErrorIo or ErrorTimedOut after the operation time-out: the data stays buffered.
     /// Otherwise the error for which data was dropped, now or earlier.
+    #[cfg(test)]
     pub async fn flush(&self, ino: InodeNo) -> FsResult<Option<Attr>> {
         Ok(self.writer.flush(ino).await?)
     }
@@ -150,7 +150,8 @@ impl DataPlane {
     /// confirmed. None: the commit takes effect before this returns.
     ///
     /// # Errors
-    /// As [`DataPlane::flush`].
+    /// ErrorNoSpace, ErrorIo or ErrorTimedOut after the operation time-out: the data stays buffered.
+    /// Otherwise the error for which data was dropped, now or earlier.
     pub async fn sync(&self, ino: InodeNo, plain: Option<u64>) -> Result<(), WriteBackError> {
         self.writer.sync(ino, plain).await
     }
@@ -160,6 +161,7 @@ impl DataPlane {
     ///
     /// # Errors
     /// As [`DataPlane::flush`].
+    #[cfg(test)]
     pub async fn settle_write(&self, ino: InodeNo, commits: bool, plain: Option<u64>) -> FsResult<()> {
         Ok(self.writer.settle_write(ino, commits, plain).await?)
     }
@@ -177,6 +179,7 @@ impl DataPlane {
     ///
     /// # Errors
     /// The first one.
+    #[cfg(test)]
     pub async fn flush_all(&self) -> FsResult<()> {
         Ok(self.writer.flush_all().await?)
     }
@@ -191,6 +194,7 @@ impl DataPlane {
     ///
     /// # Errors
     /// The first one.
+    #[cfg(test)]
     pub async fn sync_all(&self) -> FsResult<()> {
         Ok(self.writer.sync_all().await?)
     }
@@ -392,6 +396,7 @@ impl DataPlane {
     }
 
     /// Discards an inode's data that cannot or need not be written.
+    #[cfg(test)]
     pub fn discard(&self, ino: InodeNo) {
         self.writer.discard(ino);
         self.reader.forget_layout(ino);

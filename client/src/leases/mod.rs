@@ -21,8 +21,6 @@ mod takeover;
 mod time_slice;
 mod window;
 
-#[doc(hidden)]
-pub use crate::compat::leases::*;
 use dfs_env::Clock;
 use dfs_proto::v1::LeaseKind;
 use dfs_proto::{InodeNo, limits};
@@ -75,6 +73,7 @@ impl Kind {
 pub struct LeaseTerm(u64);
 
 impl LeaseTerm {
+    /// The term with this number.
     #[must_use]
     pub const fn new(number: u64) -> Self {
         Self(number)
@@ -663,7 +662,7 @@ impl Leases {
     }
 
     /// How many are held.
-    #[must_use]
+    #[cfg(test)]
     pub fn count(&self) -> usize {
         self.shards.iter().map(|shard| shard.lock().len()).sum()
     }

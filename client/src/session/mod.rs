@@ -29,8 +29,6 @@ mod takeover;
 
 pub use crate::async_meta::ordered_queue::QueuePosition;
 use crate::async_meta::tracker::Barrier;
-#[doc(hidden)]
-pub use crate::compat::session::*;
 use crate::leases::{Kind, LeaseTerm, Leases, Unclean};
 use crate::{ClientConfig, Defaults, Master};
 pub use async_meta::submit::{FailedOp, PendingOp};

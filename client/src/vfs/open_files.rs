@@ -14,7 +14,9 @@ use std::sync::{Arc, OnceLock};
 /// How a file is opened; as in open(2).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OpenFlags {
+    /// For reading.
     pub read: bool,
+    /// For writing.
     pub write: bool,
     /// For [`crate::Client::append`] (O_APPEND): so an append-only file can be opened to write.
     pub append: bool,
@@ -57,7 +59,9 @@ impl Privileges {
 
 /// An open file. Close it with [`crate::Client::release`]: dropping it does not close it at the master.
 pub struct OpenFile {
+    /// Its inode.
     pub ino: InodeNo,
+    /// How it was opened.
     pub flags: OpenFlags,
     /// The user that opened it, for `dfs top`. 0 after a takeover.
     pub(super) uid: u32,

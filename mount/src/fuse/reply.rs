@@ -12,7 +12,7 @@ use super::state::MountState;
 use crate::kernel_cache::names::NameReply;
 use crate::procfs;
 use dfs_client::FsError;
-use dfs_client::session::Call;
+use dfs_client::internal::Call;
 use dfs_proto::v1::{Attr, ErrorCode, Kind};
 use dfs_proto::{FsResult, InodeNo};
 use dfs_telemetry::trace::Span;

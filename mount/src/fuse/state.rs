@@ -21,7 +21,7 @@ use crate::kernel_cache::inodes::InodeTable;
 use crate::kernel_cache::notify::KernelNotifier;
 use crate::procfs;
 use dfs_client::Client;
-use dfs_client::vfs::removals::RemovalTracker;
+use dfs_client::internal::removals::RemovalTracker;
 use dfs_proto::{FsResult, InodeNo};
 use fuser::{ReplyEmpty, Request};
 use std::collections::BTreeMap;

@@ -2,7 +2,7 @@
 //! it lists, and the kernel caches neither. It does check the caller's permission before it asks.
 
 use bytes::Bytes;
-use dfs_client::leases::Term;
+use dfs_client::internal::LeaseTerm;
 use dfs_proto::attr::POLICY_PREFIX;
 use dfs_proto::v1::Attr;
 use lru::LruCache;
@@ -31,11 +31,11 @@ pub struct Key {
 pub struct Validity {
     version: u64,
     changed: Option<dfs_proto::v1::Timestamp>,
-    term: Term,
+    term: LeaseTerm,
 }
 
 impl Validity {
-    pub fn new(attr: &Attr, term: Term) -> Self {
+    pub fn new(attr: &Attr, term: LeaseTerm) -> Self {
         Self { version: attr.version, changed: attr.ctime, term }
     }
 }

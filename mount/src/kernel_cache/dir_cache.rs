@@ -174,12 +174,12 @@ fn settle(cached: &mut CachedListing, reader: &mut DirReader) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dfs_client::leases::Term;
+    use dfs_client::internal::LeaseTerm;
 
     const DIR: InodeNo = InodeNo(7);
 
     fn edition(term: u64, changes: u64) -> Option<Edition> {
-        Some(Edition { term: Term::new(term), changes })
+        Some(Edition { term: LeaseTerm::new(term), changes })
     }
 
     /// Opens, reads everything and closes.

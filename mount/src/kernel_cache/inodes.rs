@@ -9,7 +9,7 @@ use super::node_ids::NodeIds;
 use super::size::KernelSize;
 use crate::id_map::{IdMap, shrink_if_sparse};
 use bytes::Bytes;
-use dfs_client::leases::Term;
+use dfs_client::internal::LeaseTerm;
 use dfs_proto::cred::PRIVILEGED;
 use dfs_proto::v1::{Attr, ErrorCode, Kind};
 use dfs_proto::{FsError, FsResult, InodeNo};
@@ -55,7 +55,7 @@ struct InodeEntry {
     /// It has had a fill.
     reads_pages: bool,
     /// In which lease they were read, all of them; none: some were read without.
-    pages: Option<Term>,
+    pages: Option<LeaseTerm>,
     /// When the kernel's cached name of it expires, in seconds since the mount.
     name: u32,
     /// The earliest expiry of its cached attributes.
@@ -428,7 +428,7 @@ impl InodeTable {
     }
 
     /// A file is opened under this lease. Answers whether the kernel may keep the pages that it has.
-    pub fn opened(&self, ino: InodeNo, term: Option<Term>, is_cached: bool) -> bool {
+    pub fn opened(&self, ino: InodeNo, term: Option<LeaseTerm>, is_cached: bool) -> bool {
         let mut shard = self.shard(ino);
         let known = shard.entry(ino).or_default();
         let keep = known.has_pages && term.is_some() && known.pages == term;
@@ -675,7 +675,7 @@ mod tests {
     #[test]
     fn pages_are_kept_over_an_open_only_under_the_lease_that_they_were_read_under() {
         let inodes = InodeTable::new(InodeNo::ROOT);
-        let [one, two] = [Term::new(1), Term::new(2)].map(Some);
+        let [one, two] = [LeaseTerm::new(1), LeaseTerm::new(2)].map(Some);
         assert!(!inodes.opened(INO, one, true), "there are none");
         assert!(inodes.opened(INO, one, true));
         assert!(!inodes.opened(INO, two, true) && inodes.opened(INO, two, true));

@@ -4,7 +4,7 @@
 //! for this mount.
 
 use super::{field, text};
-use dfs_client::session::Process;
+use dfs_client::internal::Process;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -95,7 +95,7 @@ impl Worker {
 
         let mut journal = self.journal.borrow_mut();
         journal.count(SESSION_LOST, lost_session.into());
-        journal.count(DELEGATED_LOCKS, self.client.locked_alone());
+        journal.count(DELEGATED_LOCKS, self.client.local_lock_count());
         journal.finished_clients += 1;
         Ok(())
     }

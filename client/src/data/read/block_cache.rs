@@ -47,6 +47,7 @@ pub struct Size {
 }
 
 impl Size {
+    /// A size that does not follow the free memory.
     #[must_use]
     pub const fn fixed(bytes: u64) -> Self {
         Self { capacity: bytes, reach: bytes }
@@ -97,6 +98,7 @@ pub struct BlockCache {
 }
 
 impl BlockCache {
+    /// An empty cache of a fixed size.
     #[must_use]
     pub fn new(bytes: u64) -> Self {
         let runs = || Runs { lru: lru::LruCache::unbounded(), keys: BTreeSet::new() };

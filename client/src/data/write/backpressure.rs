@@ -10,7 +10,7 @@
 //! about to be deleted. Data that waits for a chunk fails when they have reported it for [`FULL_MS`], even on
 //! a hard mount. With any other refusal the data stays buffered, as for an unresponsive cluster.
 
-use super::PoolKey;
+use super::PoolPolicy;
 use super::chunk_pool::{OpenChunk, Pool};
 use super::core::Core;
 use super::inode::Inode;
@@ -51,7 +51,7 @@ impl Pool {
     }
 }
 
-impl<P: PoolKey> OpenChunk<P> {
+impl OpenChunk {
     /// Whether a record may be sent while space is low: at most `most` bytes may follow the oldest
     /// uncommitted record.
     pub(super) fn may_follow(&self, len: usize, most: u64) -> bool {
@@ -59,9 +59,9 @@ impl<P: PoolKey> OpenChunk<P> {
     }
 }
 
-impl<P: PoolKey> Core<P> {
+impl Core {
     /// Starts backpressure after a daemon had no space for a record.
-    pub(super) fn start_backpressure(&mut self, policy: P) {
+    pub(super) fn start_backpressure(&mut self, policy: PoolPolicy) {
         let Some(pool) = self.pools.get_mut(&policy) else { return };
         pool.tight = Some(0);
         // Retire the open chunks to sync them. Otherwise new records could wait for a sync that was never
@@ -73,7 +73,7 @@ impl<P: PoolKey> Core<P> {
 
     /// The out-of-space error for an inode whose data waits for a chunk. None: there is space, or there may
     /// be.
-    pub(super) fn no_space_error(&self, inode: &Inode<P>) -> Option<FsError> {
+    pub(super) fn no_space_error(&self, inode: &Inode) -> Option<FsError> {
         let pool = self.pools.get(&inode.policy).filter(|_| !inode.queued.is_empty())?;
         let full = pool.full.as_ref().filter(|_| pool.open.is_empty() && pool.spares.is_empty())?;
         let full_for = full.until.saturating_sub(full.since.max(inode.progress_at));

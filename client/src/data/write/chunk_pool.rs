@@ -1,8 +1,8 @@
 //! Open chunks that this session appends to, and the pools of preallocated chunks that supply them. No I/O.
 
+use super::PoolPolicy;
 use super::backpressure::Full;
 use super::fan_out::{FAN_OUT_BYTES, FanOut, ReplicaProgress};
-use super::{Policy, PoolKey, PoolPolicy};
 use dfs_proto::encryption::{RECORD_PLAINTEXT, plain_len, stored_len};
 use dfs_proto::limits::TOKEN_TTL_MS;
 use dfs_proto::v1::{AppendReply, ChunkAccess, Replica};
@@ -34,9 +34,9 @@ const SYNC_RATE: u64 = 8 << 20;
 
 /// A chunk that has uncommitted records or can take more records.
 #[derive(Debug)]
-pub struct OpenChunk<P = PoolPolicy> {
+pub struct OpenChunk {
     pub access: ChunkAccess,
-    pub policy: P,
+    pub policy: PoolPolicy,
     /// Where the next record goes; all below is sent.
     pub end: u64,
     /// Every replica has it up to here.
@@ -62,9 +62,9 @@ pub struct OpenChunk<P = PoolPolicy> {
     pub since: u64,
 }
 
-impl<P: PoolKey> OpenChunk<P> {
+impl OpenChunk {
     #[must_use]
-    pub fn new(spare: Spare, policy: P, now: Duration) -> Self {
+    pub fn new(spare: Spare, policy: PoolPolicy, now: Duration) -> Self {
         Self {
             access: spare.access,
             policy,
@@ -245,14 +245,14 @@ pub struct Pool {
 impl Pool {
     /// How many chunks to request: enough for the queue, plus one spare.
     #[must_use]
-    pub fn wanted(&self, policy: Policy, most: u32) -> u32 {
+    pub fn wanted(&self, policy: PoolPolicy, most: u32) -> u32 {
         let needed = self.queued.div_ceil(policy.chunk_size.max(1)) + 1;
         u32::try_from(needed).unwrap_or(u32::MAX).clamp(2, most)
     }
 
     /// Whether there are too few preallocated chunks.
     #[must_use]
-    pub fn is_short(&self, policy: Policy) -> bool {
+    pub fn is_short(&self, policy: PoolPolicy) -> bool {
         let spares = self.spares.len() as u64;
         spares == 0 || (self.queued > spares.saturating_mul(policy.chunk_size) && spares < 64)
     }

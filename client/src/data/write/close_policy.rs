@@ -5,7 +5,7 @@
 //! reply shows that the cluster is healthy, because a cluster that has just lost power sends nothing. While
 //! replies keep arriving, close does not wait for a small file, and many such files are stored in parallel.
 
-use super::PoolKey;
+use super::PoolPolicy;
 use super::chunk_pool::OpenChunk;
 use super::core::Core;
 use dfs_proto::InodeNo;
@@ -46,9 +46,9 @@ fn within(at: Option<Duration>, bound: Duration, now: Duration) -> bool {
     at.is_some_and(|at| now.saturating_sub(at) <= bound)
 }
 
-impl<P: PoolKey> Core<P> {
+impl Core {
     /// Records the lowest free space among the daemons that hold a chunk.
-    pub(super) fn record_free_space(&mut self, policy: P, free_bytes: u64, now: Duration) {
+    pub(super) fn record_free_space(&mut self, policy: PoolPolicy, free_bytes: u64, now: Duration) {
         let pool = self.pools.entry(policy).or_default();
         pool.roomy_at = (free_bytes >= ROOMY_BYTES).then_some(now);
         pool.adjust_backpressure(free_bytes, self.settings.memory);
@@ -64,7 +64,7 @@ impl<P: PoolKey> Core<P> {
             && !within(self.health.failed_at, REMEMBERED, now);
         let is_little = || inode.held_bytes() <= SMALL && self.used() <= self.settings.memory / 4;
         let makes_progress =
-            |chunk: &OpenChunk<P>| !chunk.is_waiting() || within(Some(chunk.progress_at), RECENT, now);
+            |chunk: &OpenChunk| !chunk.is_waiting() || within(Some(chunk.progress_at), RECENT, now);
 
         is_healthy && is_little() && self.chunks.values().all(makes_progress)
     }

@@ -3,7 +3,7 @@
 use super::attrs::{AttrSet, PendingAttrs};
 use super::commit::prepared::{Fate, Prepared, PreparedSlices};
 use super::extents::{Extents, Run};
-use super::{CommitId, PoolKey, PoolPolicy, RunNo, Waiter};
+use super::{CommitId, PoolPolicy, RunNo, Waiter};
 use crate::async_meta::ordered_queue::QueuePosition;
 use crate::journal::Stamp;
 use bytes::Bytes;
@@ -34,12 +34,6 @@ impl Record {
     #[must_use]
     pub fn len(&self) -> u64 {
         self.bytes.len() as u64
-    }
-
-    /// Always false: empty records are never created.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.bytes.is_empty()
     }
 
     #[must_use]
@@ -81,8 +75,8 @@ impl Committing {
 
 /// The write-back state of an inode with uncommitted data.
 #[derive(Debug)]
-pub struct Inode<P = PoolPolicy> {
-    pub policy: P,
+pub struct Inode {
+    pub policy: PoolPolicy,
     /// The dirty data that reads overlay on the committed data.
     pub extents: Extents,
     /// The last run cut.
@@ -125,9 +119,9 @@ pub struct Inode<P = PoolPolicy> {
     pub stamp: Stamp,
 }
 
-impl<P: PoolKey> Inode<P> {
+impl Inode {
     #[must_use]
-    pub fn new(policy: P, now: Duration) -> Self {
+    pub fn new(policy: PoolPolicy, now: Duration) -> Self {
         Self {
             policy,
             extents: Extents::default(),

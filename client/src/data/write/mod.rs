@@ -64,18 +64,8 @@ pub enum Under<'l> {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RunNo(pub u64);
 
-/// Which chunks an inode's bytes go into.
+/// Which chunks an inode's bytes go into. Inodes with the same policy share a pool of chunks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Policy {
-    /// The replication factor.
-    pub replicas: u32,
-    /// Payload bytes a chunk holds.
-    pub chunk_size: u64,
-}
-
-/// A [`Policy`] with its write quorum. Inodes with the same one share a pool of chunks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-#[non_exhaustive]
 pub struct PoolPolicy {
     /// The replication factor.
     pub replicas: u32,
@@ -83,27 +73,6 @@ pub struct PoolPolicy {
     pub chunk_size: u64,
     /// The minimum number of replicas. 0: the cluster's setting.
     pub min_replicas: u32,
-}
-
-/// Identifies a pool of chunks. The write core compares keys and passes them to the driver in
-/// [`Action::Alloc`].
-///
-/// The client uses [`PoolPolicy`]. The compatibility paths under `dfs_client::write` use [`Policy`].
-pub trait PoolKey: Copy + Ord {
-    /// The replication factor and chunk size of the pool's chunks.
-    fn policy(self) -> Policy;
-}
-
-impl PoolKey for Policy {
-    fn policy(self) -> Policy {
-        self
-    }
-}
-
-impl PoolKey for PoolPolicy {
-    fn policy(self) -> Policy {
-        Policy { replicas: self.replicas, chunk_size: self.chunk_size }
-    }
 }
 
 /// A caller that waits for data to be committed.
@@ -136,7 +105,7 @@ pub struct Settings {
 
 /// I/O that the state machine requests from the driver.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Action<P = PoolPolicy> {
+pub enum Action {
     /// Send an append to a replica of its chunk, in action order. The driver encrypts it and fills in the
     /// checksums.
     Append { address: String, request: v1::AppendRequest, encryption: Option<Encryption> },
@@ -152,7 +121,7 @@ pub enum Action<P = PoolPolicy> {
         made: Vec<v1::CommitSlice>,
     },
     /// Ask the master for chunks; answer with [`core::Core::allocated`].
-    Alloc { policy: P, count: u32 },
+    Alloc { policy: PoolPolicy, count: u32 },
     /// Request that the master seal a chunk; answer with [`core::Core::sealed`].
     Seal { chunk: ChunkId, failed: bool, suspects: Vec<NodeId> },
     /// Wake a waiter: its data is committed, or lost.

@@ -6,7 +6,6 @@
 //! between records. A commit therefore names the end of the pack, wherever its own data lies within it.
 
 use super::Action;
-use super::PoolKey;
 use super::core::Core;
 use crate::data::encrypt::stored_length;
 use dfs_proto::v1::AppendRequest;
@@ -28,7 +27,7 @@ struct Pack {
     len: usize,
 }
 
-impl<P: PoolKey> Core<P> {
+impl Core {
     /// Packs the short appends among the actions from `first` on. No commit names their records yet, and none
     /// requests a sync.
     pub(super) fn pack(&mut self, first: usize) {

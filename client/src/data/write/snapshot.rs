@@ -1,6 +1,5 @@
 //! The write path's part in the journal: copies a file's buffered changes, and buffers such a copy again.
 
-use super::PoolKey;
 use super::attrs::AttrSet;
 use super::close_policy::SMALL;
 use super::core::Core;
@@ -21,7 +20,7 @@ pub(crate) enum Snapshot {
     Taken(Box<Data>, Stamp),
 }
 
-impl<P: PoolKey> Core<P> {
+impl Core {
     /// None: none of the inode's changes would be lost with the process.
     fn stamp(&self, ino: InodeNo) -> Option<Stamp> {
         self.inodes.get(&ino).filter(|inode| !inode.is_durable()).map(|inode| inode.stamp)

@@ -12,7 +12,7 @@ use futures::StreamExt;
 const FLUSHES_AT_ONCE: usize = 256;
 
 impl DataPlane {
-    /// Commits the data that is buffered now. Unlike [`DataPlane::flush_all`], it leaves every error
+    /// Commits the data that is buffered now. Unlike a flush, it leaves every error
     /// unreported.
     pub(crate) async fn write_back(&self) {
         let dirty = self.writer.with(|core, _| {

@@ -18,6 +18,7 @@ tokio::task_local! {
 pub struct Process {
     /// 0 stands for all processes of one user that cannot be told apart. `group` is then that user.
     pub id: u32,
+    /// Its process group.
     pub group: u32,
     /// When it was seen, for [`Program::has_ended`]: a process that started later has only reused the id.
     pub seen: u64,

@@ -30,11 +30,16 @@ const OPEN: u64 = u64::MAX;
 pub enum LockKey {
     /// The locks of one owner on a file.
     File {
+        /// The locked file.
         ino: InodeNo,
+        /// The kernel's lock owner.
         owner: u64,
     },
+    /// A name that only one caller can create.
     Name {
+        /// Its directory.
         dir: InodeNo,
+        /// The name there.
         name: Bytes,
     },
 }
@@ -42,8 +47,11 @@ pub enum LockKey {
 /// A lock that is held or was lost, and the processes that have taken it or opened its descriptor.
 #[derive(Clone, Debug)]
 pub struct Holding {
+    /// What is held.
     pub lock: LockKey,
+    /// Who holds it.
     pub processes: Vec<Process>,
+    /// Another client may have it now.
     pub is_lost: bool,
     /// Those processes have all ended, so the lock belongs to others that have inherited its descriptor.
     pub is_orphaned: bool,

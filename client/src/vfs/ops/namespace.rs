@@ -14,6 +14,7 @@ use std::sync::atomic::Ordering;
 /// What [`Client::create`] made or found.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Entry {
+    /// Its attributes.
     pub attr: Attr,
     /// False: it was there before.
     pub created: bool,

@@ -26,7 +26,9 @@ const SEEK_SLICES: u32 = 4;
 /// What lseek(2) looks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SeekKind {
+    /// `SEEK_DATA`.
     Data,
+    /// `SEEK_HOLE`.
     Hole,
 }
 

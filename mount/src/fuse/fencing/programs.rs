@@ -9,7 +9,7 @@ use crate::fuse::caller::Caller;
 use crate::fuse::ops::files::{File, WriteTo};
 use crate::fuse::state::MountState;
 use crate::procfs::{self, Role};
-use dfs_client::session::{EnteredCall, Holding, LockKey, Process, Program, Purpose};
+use dfs_client::internal::{EnteredCall, Holding, LockKey, Process, Program, Purpose};
 use dfs_proto::InodeNo;
 use fuser::Request;
 use parking_lot::Mutex;

@@ -17,7 +17,7 @@ use super::open_inodes::OpenInode;
 use crate::kernel_cache::notify::log_failure;
 use crate::kernel_cache::size::{KernelSize, RightsState};
 use crate::procfs;
-use dfs_client::leases::LeasePin;
+use dfs_client::internal::LeasePin;
 use dfs_proto::v1::{Attr, Kind};
 use dfs_proto::{FsResult, InodeNo};
 use std::sync::Arc;

@@ -7,7 +7,7 @@
 use super::FileCache;
 use super::open_inodes::OpenInode;
 use crate::kernel_cache::inflight_io::{all_pages, page_size};
-use dfs_client::leases::Term;
+use dfs_client::internal::LeaseTerm;
 use dfs_proto::InodeNo;
 use fuser::Errno;
 use std::ops::Range;
@@ -90,7 +90,7 @@ impl FileCache {
         id: u64,
         assumed: &Range<u64>,
         offset: u64,
-        term: Option<Term>,
+        term: Option<LeaseTerm>,
     ) -> bool {
         let is_overtaken = self.requests.written(ino, id);
         let may_be_stale = is_overtaken || !self.lease_lasts(ino, term);

@@ -10,7 +10,7 @@ use super::open_inodes::OpenInode;
 use crate::kernel_cache::inflight_io::{all_pages, page_size};
 use bytes::Bytes;
 use dfs_client::OpenFile;
-use dfs_client::leases::{LeasePin, Term};
+use dfs_client::internal::{LeasePin, LeaseTerm};
 use dfs_proto::FsResult;
 use std::ops::Range;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ const APPLY_WAIT: Duration = Duration::from_millis(200);
 
 /// The lease under which one attempt reads.
 struct FillLease {
-    term: Option<Term>,
+    term: Option<LeaseTerm>,
     pin: Option<LeasePin>,
 }
 

@@ -18,7 +18,7 @@ use crate::kernel_cache::inflight_io::{all_pages, page_size};
 use crate::kernel_cache::node_ids::InodeHandle;
 use crate::kernel_cache::size::KernelSize;
 use crate::procfs::MountTable;
-use dfs_client::leases::{LeasePin, Term};
+use dfs_client::internal::{LeasePin, LeaseTerm};
 use dfs_proto::InodeNo;
 use dfs_proto::v1::Attr;
 use futures::FutureExt;
@@ -99,7 +99,7 @@ pub enum HelperAnswer {
     /// Its first reply. The pin keeps other clients from extending the file until the helper has exited.
     Given {
         attr: Box<Attr>,
-        term: Option<Term>,
+        term: Option<LeaseTerm>,
         _pin: Option<LeasePin>,
     },
 }

@@ -24,7 +24,7 @@ use crate::kernel_cache::inflight_io::InflightIo;
 use crate::kernel_cache::inodes::InodeTable;
 use crate::kernel_cache::notify::KernelNotifier;
 use dfs_client::Client;
-use dfs_client::leases::Term;
+use dfs_client::internal::LeaseTerm;
 use dfs_proto::InodeNo;
 use helper::Helpers;
 use open_inodes::OpenInodes;
@@ -64,7 +64,7 @@ impl FileCache {
         Self { client, inodes, kernel, runtime, helpers, open, requests }
     }
 
-    pub fn lease_lasts(&self, ino: InodeNo, term: Option<Term>) -> bool {
+    pub fn lease_lasts(&self, ino: InodeNo, term: Option<LeaseTerm>) -> bool {
         term.is_some() && self.client.lease_term(ino) == term
     }
 

@@ -5,7 +5,7 @@ use crate::kernel_cache::aliases::NameKey;
 use crate::kernel_cache::dir_cache::{DirCacheMode, DirReader};
 use crate::procfs;
 use dfs_client::Removal;
-use dfs_client::vfs::removals::{Process, RemovalTracker};
+use dfs_client::internal::removals::{Process, RemovalTracker};
 use dfs_proto::InodeNo;
 
 impl MountState {

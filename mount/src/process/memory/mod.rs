@@ -7,7 +7,7 @@
 mod limits;
 mod plan;
 
-use dfs_client::data::read::block_cache::{BlockCache, Size};
+use dfs_client::internal::{BlockCache, BlockCacheSize};
 use limits::Limits;
 use std::ffi::{c_char, c_int, c_void};
 use std::io;
@@ -34,7 +34,7 @@ unsafe extern "C" {
 pub fn size_from_free_memory(cache: &Arc<BlockCache>) {
     if let Err(error) = start(Arc::clone(cache)) {
         tracing::warn!(%error, "the read cache has a fixed size: cannot watch the free memory");
-        cache.resize(Size::fixed(dfs_proto::limits::READ_CACHE));
+        cache.resize(BlockCacheSize::fixed(dfs_proto::limits::READ_CACHE));
     }
 }
 

@@ -5,7 +5,7 @@
 //! starts later lowers what is spare, so the earlier ones make room for it.
 
 use super::limits::Limit;
-use dfs_client::data::read::block_cache::Size;
+use dfs_client::internal::BlockCacheSize;
 use std::time::Duration;
 
 /// The least that a sequential reader needs for its readahead.
@@ -22,7 +22,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
-    pub size: Size,
+    pub size: BlockCacheSize,
     /// Until the next look, unless the cache grows.
     pub pause: Duration,
 }
@@ -36,7 +36,7 @@ pub fn plan(used: u64, limits: &[Limit]) -> Plan {
 
     let share = room / 2;
     let capacity = if share > used { used + 2 * (share - used) / STEP_DIVISOR } else { share };
-    let size = Size { capacity: capacity.max(SMALLEST), reach: share.max(SMALLEST) };
+    let size = BlockCacheSize { capacity: capacity.max(SMALLEST), reach: share.max(SMALLEST) };
 
     // A cache that has nothing to give back need not hurry.
     let until_full = Duration::from_millis(free / FASTEST_ALLOCATION);
@@ -85,7 +85,7 @@ mod tests {
     fn the_tightest_limit_counts_and_readahead_keeps_its_memory() {
         let machine = Limit { total: 64 * GIB, free: 60 * GIB };
         let full = Limit { total: GIB, free: 0 };
-        assert_eq!(plan(0, &[machine, full]).size, Size::fixed(SMALLEST));
+        assert_eq!(plan(0, &[machine, full]).size, BlockCacheSize::fixed(SMALLEST));
         assert_eq!(plan(0, &[machine]).size.reach, 26 * GIB);
     }
 }

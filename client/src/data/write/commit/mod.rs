@@ -36,8 +36,8 @@ impl Part {
 
 /// Builds the slices for records given oldest first. Where two overlap, the later one wins. Pieces that are
 /// adjacent in both file and chunk are merged. The slices are disjoint and in file order.
-#[must_use]
-pub fn slices(records: &[Record]) -> Vec<CommitSlice> {
+#[cfg(test)]
+fn slices(records: &[Record]) -> Vec<CommitSlice> {
     slices_in(records, |_| false)
 }
 
@@ -51,7 +51,7 @@ fn continues_envelope(before: &Record, record: &Record) -> bool {
             == (record.chunk, record.chunk_offset)
 }
 
-/// As [`slices`], for chunks that may be encrypted.
+/// As `slices`, for chunks that may be encrypted.
 pub(super) fn slices_in(records: &[Record], is_encrypted: impl Fn(ChunkId) -> bool) -> Vec<CommitSlice> {
     let mut parts: BTreeMap<u64, Part> = BTreeMap::new();
     for group in

@@ -15,7 +15,7 @@
 use super::COMMIT_RECORDS;
 use crate::data::write::chunk_pool::OpenChunk;
 use crate::data::write::inode::{Inode, Record};
-use crate::data::write::{PoolKey, RunNo, Waiter};
+use crate::data::write::{RunNo, Waiter};
 use dfs_proto::v1::{self, CommitSlice};
 use dfs_proto::{ChunkId, SessionId};
 use std::collections::HashMap;
@@ -70,7 +70,7 @@ impl Prepared {
     }
 }
 
-impl<P: PoolKey> Inode<P> {
+impl Inode {
     /// Whether the outcome of the prepared commit, if any, is known, so that the next commit can carry it.
     #[must_use]
     pub fn may_confirm(&self) -> bool {
@@ -105,7 +105,7 @@ impl<P: PoolKey> Inode<P> {
     /// How many of the oldest records can go in a prepared commit. That is all awaited records, if they are
     /// being fanned out to one chunk and every waiter needs only durability. Otherwise it is 0.
     #[must_use]
-    pub fn preparable(&self, chunks: &HashMap<ChunkId, OpenChunk<P>>) -> usize {
+    pub fn preparable(&self, chunks: &HashMap<ChunkId, OpenChunk>) -> usize {
         let only_synced = self.waiters.iter().all(|(_, waiter)| matches!(waiter, Waiter::Sync(_)));
         let plain = self.attrs.is_none() && self.kill_priv.is_none();
         let Some(first) = self.sent.front().filter(|_| only_synced && plain && self.target_is_sent()) else {

@@ -1,16 +1,16 @@
 //! The write buffer: takes in data and attribute changes within the memory limit, and drops them.
 
 use super::Core;
+use crate::data::write::Waiter;
 use crate::data::write::attrs::{AttrSet, PendingAttrs};
 use crate::data::write::inode::{Committing, Inode, Record};
-use crate::data::write::{PoolKey, Waiter};
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::FILE_SIZE_MAX;
 use dfs_proto::v1::{Cred, Timestamp};
 use dfs_proto::{FsError, FsResult, InodeNo};
 use std::time::Duration;
 
-impl<P: PoolKey> Core<P> {
+impl Core {
     /// Buffers data. None: the buffer is full.
     pub fn write(
         &mut self,
@@ -153,7 +153,7 @@ impl<P: PoolKey> Core<P> {
 
     /// Removes an inode with its data in memory and in open chunks. A prepared commit stays: the masters must
     /// receive its outcome, and if it is durable its data is not lost.
-    pub(super) fn drop_bytes(&mut self, ino: InodeNo) -> Option<Inode<P>> {
+    pub(super) fn drop_bytes(&mut self, ino: InodeNo) -> Option<Inode> {
         let mut inode = self.inodes.remove(&ino)?;
         self.recovered.remove(&ino);
         self.used -= inode.extents.unsent() + inode.queued_bytes;

@@ -6,14 +6,14 @@ use crate::data::write::chunk_pool::OpenChunk;
 use crate::data::write::commit::prepared::{Fate, Prepared, PreparedSlices};
 use crate::data::write::commit::{COMMIT_RECORDS, KEEP_MAX};
 use crate::data::write::inode::{Committing, Record};
-use crate::data::write::{Action, CommitId, PoolKey, commit};
+use crate::data::write::{Action, CommitId, commit};
 use dfs_proto::error::ErrorCode;
 use dfs_proto::v1::{self, Attr, Cred};
 use dfs_proto::{ChunkId, FsError, FsResult, InodeNo, SessionId};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-impl<P: PoolKey> Core<P> {
+impl Core {
     /// Commits an inode's oldest records if they are requested and synced, and buffered attributes once no
     /// earlier data is left. Does nothing while another commit of the inode is in flight.
     pub(super) fn try_commit(&mut self, ino: InodeNo, now: Duration) {

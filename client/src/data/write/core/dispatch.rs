@@ -8,7 +8,7 @@ use crate::data::write::chunk_pool::{
     WINDOW_BYTES, is_old,
 };
 use crate::data::write::inode::Record;
-use crate::data::write::{Action, PoolKey};
+use crate::data::write::{Action, PoolPolicy};
 use dfs_env::defect::{self, Defect};
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::ALLOC_CHUNKS_MAX;
@@ -24,7 +24,7 @@ const FAN_OUT_BACKOFF: Duration = Duration::from_secs(60);
 /// Dispatch stops until the next event after this many inodes in a row find no chunk to send to.
 const BLOCKED_MAX: usize = 16;
 
-impl<P: PoolKey> Core<P> {
+impl Core {
     /// Adds an inode with queued runs to the send queue, and updates its pool's count of queued bytes.
     pub(super) fn enqueue(&mut self, ino: InodeNo) {
         let Some(inode) = self.inodes.get_mut(&ino) else { return };
@@ -128,7 +128,7 @@ impl<P: PoolKey> Core<P> {
     /// under backpressure, how many bytes may follow the oldest uncommitted record.
     fn pick(
         &mut self,
-        policy: P,
+        policy: PoolPolicy,
         last: Option<ChunkId>,
         len: usize,
         backlog_max: Option<u64>,
@@ -163,10 +163,10 @@ impl<P: PoolKey> Core<P> {
             }
         }
 
-        let has_room = |chunk: &OpenChunk<P>| {
+        let has_room = |chunk: &OpenChunk| {
             chunk.has_window(len) && backlog_max.is_none_or(|backlog_max| chunk.may_follow(len, backlog_max))
         };
-        let open: Vec<&OpenChunk<P>> =
+        let open: Vec<&OpenChunk> =
             self.pools[&policy].open.iter().filter_map(|id| self.chunks.get(id)).collect();
         if let Some(chunk) = open.iter().find(|chunk| Some(chunk.id()) == last) {
             let id = chunk.id();
@@ -189,7 +189,13 @@ impl<P: PoolKey> Core<P> {
 
     /// Picks a second chunk to stripe a file over, on other daemons. It must be nearly idle, so that the
     /// stripes are long.
-    fn pick_stripe(&mut self, busy: ChunkId, len: usize, policy: P, now: Duration) -> Option<ChunkId> {
+    fn pick_stripe(
+        &mut self,
+        busy: ChunkId,
+        len: usize,
+        policy: PoolPolicy,
+        now: Duration,
+    ) -> Option<ChunkId> {
         let busy = self.chunks.get(&busy)?;
         let pool = self.pools.get_mut(&policy)?;
         // Further open chunks are for small files, which would otherwise queue behind the stream again.
@@ -208,7 +214,7 @@ impl<P: PoolKey> Core<P> {
     }
 
     /// Opens a preallocated chunk.
-    fn open_spare(&mut self, policy: P, now: Duration) -> Option<ChunkId> {
+    fn open_spare(&mut self, policy: PoolPolicy, now: Duration) -> Option<ChunkId> {
         if self.chunks.len() >= CHUNKS_MAX || self.seals >= SEALS_MAX {
             return None;
         }
@@ -336,16 +342,16 @@ impl<P: PoolKey> Core<P> {
         for (policy, pool) in &mut self.pools {
             let may_ask = pool.queued > 0 && !pool.allocating && pool.hold_until <= now;
             let is_within_limits = self.chunks.len() < CHUNKS_MAX && self.seals < SEALS_MAX;
-            if may_ask && pool.is_short(policy.policy()) && is_within_limits {
+            if may_ask && pool.is_short(*policy) && is_within_limits {
                 pool.allocating = true;
-                let count = pool.wanted(policy.policy(), ALLOC_CHUNKS_MAX);
+                let count = pool.wanted(*policy, ALLOC_CHUNKS_MAX);
                 self.actions.push(Action::Alloc { policy: *policy, count });
             }
         }
     }
 
     /// Handles the master's response to an allocation.
-    pub fn allocated(&mut self, policy: P, result: FsResult<Vec<ChunkAccess>>, now: Duration) {
+    pub fn allocated(&mut self, policy: PoolPolicy, result: FsResult<Vec<ChunkAccess>>, now: Duration) {
         let pool = self.pools.entry(policy).or_default();
         pool.allocating = false;
         match result {
@@ -443,7 +449,7 @@ impl<P: PoolKey> Core<P> {
     /// Handles a broken stream to a replica: its outstanding replies will never arrive.
     pub fn link_down(&mut self, address: &str, error: &FsError, now: Duration) {
         self.health.failed(now);
-        let suspect = |chunk: &OpenChunk<P>| {
+        let suspect = |chunk: &OpenChunk| {
             let at = chunk.owing().into_iter().find(|replica| replica.address == address)?;
             Some((chunk.id(), NodeId(at.node)))
         };
@@ -575,12 +581,7 @@ fn is_usable(access: &ChunkAccess) -> bool {
 }
 
 /// A request to append a record, or only to sync.
-fn append<P: PoolKey>(
-    chunk: &OpenChunk<P>,
-    id: u64,
-    record: Option<(InodeNo, &Record)>,
-    sync: bool,
-) -> Action<P> {
+fn append(chunk: &OpenChunk, id: u64, record: Option<(InodeNo, &Record)>, sync: bool) -> Action {
     let mut request = v1::AppendRequest {
         id,
         version: PROTOCOL_VERSION,

@@ -1,12 +1,12 @@
 //! Pending errors: keeps the error for dropped data until a write, a sync or a close has reported it.
 
 use super::Core;
+use crate::data::write::Waiter;
 use crate::data::write::errors::{not_stored, timed_out};
-use crate::data::write::{PoolKey, Waiter};
 use dfs_proto::{FsError, InodeNo};
 use std::time::Duration;
 
-impl<P: PoolKey> Core<P> {
+impl Core {
     /// Drops an inode's data and reports the error to its waiters, or else to the next caller.
     pub(crate) fn fail_inode(&mut self, ino: InodeNo, error: &FsError, now: Duration) {
         let Some(inode) = self.drop_bytes(ino) else { return };

@@ -3,7 +3,7 @@
 use super::Core;
 use crate::async_meta::ordered_queue::QueuePosition;
 use crate::data::write::inode::Inode;
-use crate::data::write::{Action, PoolKey, RunNo, Waiter};
+use crate::data::write::{Action, RunNo, Waiter};
 use dfs_proto::v1::Attr;
 use dfs_proto::{FsResult, InodeNo};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use std::time::Duration;
 /// Limit on the files batched into one sync.
 const BATCH_MAX: usize = 64;
 
-impl<P: PoolKey> Core<P> {
+impl Core {
     /// Requests a sync and commit of all of an inode's data. Returns the waiter to wake then, or None if it
     /// is clean.
     ///
@@ -31,7 +31,7 @@ impl<P: PoolKey> Core<P> {
         &mut self,
         ino: InodeNo,
         waiter: fn(u64) -> Waiter,
-        is_done: fn(&Inode<P>) -> bool,
+        is_done: fn(&Inode) -> bool,
         now: Duration,
     ) -> FsResult<Option<Waiter>> {
         if let Some(error) = self.take_error(ino) {
@@ -82,7 +82,7 @@ impl<P: PoolKey> Core<P> {
             return Err(error);
         }
         // Only the master knows the allocated size of a sparse file, and programs ask for it.
-        let dense = |inode: &Inode<P>| size.is_some_and(|size| !inode.extents.has_gap_beyond(size));
+        let dense = |inode: &Inode| size.is_some_and(|size| !inode.extents.has_gap_beyond(size));
         let left = self.inodes.get(&ino).is_none_or(dense) && self.may_be_left(ino, now);
         if left {
             self.add_to_batch(ino, now);

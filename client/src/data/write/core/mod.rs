@@ -28,7 +28,7 @@ use super::attrs::AttrSet;
 use super::chunk_pool::{OpenChunk, Pool};
 use super::close_policy::RecentHealth;
 use super::inode::Inode;
-use super::{Action, PoolKey, PoolPolicy, Settings};
+use super::{Action, PoolPolicy, Settings};
 use crate::failures::FailureLog;
 use dfs_proto::v1::{AppendRequest, Timestamp};
 use dfs_proto::{ChunkId, InodeNo, SessionId};
@@ -51,16 +51,16 @@ pub struct Dirty {
 /// The state machine of the write path. It has one owner. Each event is a method, and its effects collect in
 /// `actions`.
 #[derive(Debug)]
-pub struct Core<P = PoolPolicy> {
+pub struct Core {
     pub(super) settings: Settings,
-    pub(super) default_policy: P,
+    pub(super) default_policy: PoolPolicy,
     /// Policies that differ from the default. The cache is bounded, and an evicted inode uses the default.
-    pub(super) policies: lru::LruCache<InodeNo, P>,
+    pub(super) policies: lru::LruCache<InodeNo, PoolPolicy>,
     /// Inodes with uncommitted changes or unreported errors. Ordered, so that a test run is reproducible from
     /// its seed.
-    pub(super) inodes: BTreeMap<InodeNo, Inode<P>>,
-    pub(super) chunks: HashMap<ChunkId, OpenChunk<P>>,
-    pub(super) pools: BTreeMap<P, Pool>,
+    pub(super) inodes: BTreeMap<InodeNo, Inode>,
+    pub(super) chunks: HashMap<ChunkId, OpenChunk>,
+    pub(super) pools: BTreeMap<PoolPolicy, Pool>,
     /// Inodes with queued runs. They send one record each, round robin.
     pub(super) send_queue: VecDeque<InodeNo>,
     /// Inodes whose write-back is not urgent. They are synced and committed as one batch: when a caller
@@ -96,12 +96,12 @@ pub struct Core<P = PoolPolicy> {
     change_count: u64,
     /// The current session.
     pub(super) session: SessionId,
-    pub(super) actions: Vec<Action<P>>,
+    pub(super) actions: Vec<Action>,
 }
 
-impl<P: PoolKey> Core<P> {
+impl Core {
     #[must_use]
-    pub fn new(settings: Settings, default_policy: P) -> Self {
+    pub fn new(settings: Settings, default_policy: PoolPolicy) -> Self {
         Self {
             settings,
             default_policy,
@@ -133,7 +133,7 @@ impl<P: PoolKey> Core<P> {
     }
 
     /// Takes the pending actions, in order.
-    pub fn drain_actions(&mut self) -> Vec<Action<P>> {
+    pub fn drain_actions(&mut self) -> Vec<Action> {
         let mut actions = Vec::with_capacity(self.actions.len());
         let chunks = &self.chunks;
         let in_fan_out = |chunk: u64| chunks.get(&ChunkId(chunk)).is_some_and(|chunk| chunk.burst.is_some());
@@ -158,12 +158,12 @@ impl<P: PoolKey> Core<P> {
     }
 
     /// The cluster's policy, for inodes that have none.
-    pub fn set_default_policy(&mut self, policy: P) {
+    pub fn set_default_policy(&mut self, policy: PoolPolicy) {
         self.default_policy = policy;
     }
 
     /// An inode's own policy, for what is written from now on.
-    pub fn set_policy(&mut self, ino: InodeNo, policy: P) {
+    pub fn set_policy(&mut self, ino: InodeNo, policy: PoolPolicy) {
         if policy == self.default_policy {
             self.policies.pop(&ino);
         } else {
@@ -176,7 +176,7 @@ impl<P: PoolKey> Core<P> {
         self.next_id
     }
 
-    fn inode(&mut self, ino: InodeNo, now: Duration) -> &mut Inode<P> {
+    fn inode(&mut self, ino: InodeNo, now: Duration) -> &mut Inode {
         let policy = self.policies.get(&ino).copied().unwrap_or(self.default_policy);
         self.inodes.entry(ino).or_insert_with(|| Inode::new(policy, now))
     }

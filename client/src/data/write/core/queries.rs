@@ -1,7 +1,6 @@
 //! Read-only questions about buffered data.
 
 use super::{Core, Dirty};
-use crate::data::write::PoolKey;
 use crate::data::write::chunk_pool::OpenChunk;
 use crate::data::write::close_policy::SMALL;
 use crate::data::write::inode::Inode;
@@ -9,7 +8,7 @@ use bytes::Bytes;
 use dfs_proto::InodeNo;
 use std::time::Duration;
 
-impl<P: PoolKey> Core<P> {
+impl Core {
     /// Bytes buffered in memory.
     #[must_use]
     pub fn used(&self) -> u64 {
@@ -38,7 +37,7 @@ impl<P: PoolKey> Core<P> {
     /// The inodes with uncommitted changes or an unreported error.
     #[must_use]
     pub fn dirty_inodes(&self) -> Vec<InodeNo> {
-        let is_unreported = |inode: &Inode<P>| inode.error.is_some() && !inode.told_sync;
+        let is_unreported = |inode: &Inode| inode.error.is_some() && !inode.told_sync;
         let dirty = self.inodes.iter().filter(|(_, inode)| !inode.is_clean() || is_unreported(inode));
         dirty.map(|(ino, _)| *ino).collect()
     }

@@ -1,13 +1,12 @@
 //! Resending: puts data back in the queue after its commit or its chunk has failed.
 
 use super::Core;
-use crate::data::write::PoolKey;
 use crate::data::write::inode::{Committing, Record};
 use dfs_proto::{ChunkId, InodeNo};
 use std::collections::VecDeque;
 use std::time::Duration;
 
-impl<P: PoolKey> Core<P> {
+impl Core {
     /// Puts the contents of a failed commit back, ahead of everything newer.
     pub(super) fn restore_commit(&mut self, ino: InodeNo, commit: Committing) {
         let Some(inode) = self.inodes.get_mut(&ino) else { return };

@@ -1,9 +1,9 @@
 //! Replaces an inode's buffered data after other clients have changed the file. No I/O.
 
 use super::Core;
+use crate::data::write::CommitId;
 use crate::data::write::attrs::AttrSet;
 use crate::data::write::extents::Extents;
-use crate::data::write::{CommitId, PoolKey};
 use bytes::Bytes;
 use dfs_proto::v1::{self, Cred, Timestamp};
 use dfs_proto::{FsResult, InodeNo};
@@ -40,7 +40,7 @@ pub(crate) enum PreparedOutcome {
     Known(v1::Confirmed),
 }
 
-impl<P: PoolKey> Core<P> {
+impl Core {
     /// As [`Core::write`], with O_APPEND.
     pub(crate) fn append(
         &mut self,

@@ -1,9 +1,9 @@
 //! Syncs, and the prepared commits that speed them up. `commit/prepared.rs` explains the protocol.
 
 use super::Core;
+use crate::data::write::Waiter;
 use crate::data::write::commit::prepared::{CONFIRM_DELAY, Fate, Prepared, PreparedSlices};
 use crate::data::write::inode::{Inode, Record};
-use crate::data::write::{PoolKey, Waiter};
 use dfs_proto::{FsResult, InodeNo, SessionId};
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ pub(super) struct Confirmations {
     sync_expected_until: Duration,
 }
 
-impl<P: PoolKey> Core<P> {
+impl Core {
     /// Requests that all of an inode's data become durable. Returns the waiter to wake then, or None if it
     /// already is. `plain`: the file's size at the masters, if it has no holes and no other client can see it
     /// until this one allows it. None: use no prepared commit.
@@ -121,8 +121,7 @@ impl<P: PoolKey> Core<P> {
     /// data is on every replica.
     pub(super) fn leave_to_sealing(&mut self, session: SessionId) {
         self.session = session;
-        let old =
-            |inode: &Inode<P>| inode.prepared.as_ref().is_some_and(|prepared| prepared.session < session);
+        let old = |inode: &Inode| inode.prepared.as_ref().is_some_and(|prepared| prepared.session < session);
         let inos = self.inodes.iter().filter(|(_, inode)| old(inode)).map(|(ino, _)| *ino);
         for ino in inos.collect::<Vec<_>>() {
             let prepared = self.inodes.get_mut(&ino).and_then(|inode| inode.prepared.take());

@@ -1,9 +1,9 @@
 //! Time-outs of callers that wait for write-back. No I/O.
 
 use super::Core;
+use crate::data::write::Waiter;
 use crate::data::write::errors::{not_stored, timed_out};
 use crate::data::write::inode::Inode;
-use crate::data::write::{PoolKey, Waiter};
 use dfs_env::defect::{self, Defect};
 use dfs_proto::error::ErrorCode;
 use dfs_proto::{FsError, FsResult, InodeNo};
@@ -14,7 +14,7 @@ const SLOW_FACTOR: u32 = 10;
 /// How long a caller waits for data that had stalled before it came. The cluster may just have returned.
 const WAIT_MIN: Duration = Duration::from_secs(10);
 
-impl<P: PoolKey> Core<P> {
+impl Core {
     /// Ends a wait that began at `since` if it has timed out, and returns its error. The data stays.
     /// `is_cut_off`: the masters have been silent for a whole operation time-out.
     pub(crate) fn time_out(
@@ -47,7 +47,7 @@ impl<P: PoolKey> Core<P> {
     }
 
     /// While other data reaches the disks, the inode may only be waiting for its turn, so it gets more time.
-    fn is_stalled(&self, inode: &Inode<P>, now: Duration) -> bool {
+    fn is_stalled(&self, inode: &Inode, now: Duration) -> bool {
         let timeout = self.settings.operation_timeout;
         let waited = now.saturating_sub(inode.progress_at);
         let stored_at = self.pools.get(&inode.policy).map_or(Duration::ZERO, |pool| pool.stored_at);
@@ -55,7 +55,7 @@ impl<P: PoolKey> Core<P> {
         is_late && (now.saturating_sub(stored_at) > timeout || waited > timeout * SLOW_FACTOR)
     }
 
-    fn pool_error(&self, inode: &Inode<P>) -> Option<&FsError> {
+    fn pool_error(&self, inode: &Inode) -> Option<&FsError> {
         self.pools.get(&inode.policy)?.error.as_ref()
     }
 

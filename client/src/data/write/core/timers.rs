@@ -1,10 +1,9 @@
 //! The periodic tick, which writes back data that no caller waits for.
 
 use super::Core;
-use crate::data::write::PoolKey;
 use std::time::Duration;
 
-impl<P: PoolKey> Core<P> {
+impl Core {
     /// Runs the timers: abandons stalled chunks, fails data that has no space, and writes back old data.
     pub fn tick(&mut self, now: Duration) {
         self.check_chunks(now);

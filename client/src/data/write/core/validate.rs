@@ -1,10 +1,10 @@
 //! The invariants that the tests check after each event.
 
 use super::Core;
-use crate::data::write::{PoolKey, RunNo};
+use crate::data::write::RunNo;
 use std::collections::BTreeMap;
 
-impl<P: PoolKey> Core<P> {
+impl Core {
     /// Checks the invariants. Recounts the memory in use, which must equal [`Core::used`].
     pub(crate) fn validate(&self) {
         let mut used = 0;

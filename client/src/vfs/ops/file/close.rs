@@ -7,7 +7,7 @@ use crate::vfs::open_files::AfterClose;
 use crate::vfs::ops::attr::is_dense;
 use crate::vfs::{Client, ClientState, OpenFile, OpenFlags};
 use dfs_proto::v1::{self};
-use dfs_proto::{FsError, FsResult, InodeNo};
+use dfs_proto::{FsResult, InodeNo};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -42,16 +42,11 @@ impl Client {
     pub async fn close(&self, file: &OpenFile) -> FsResult<()> {
         let mut outcome = Ok(());
         self.close_for(file, |closed| store_result(&mut outcome, closed)).await;
-        outcome
+        Ok(outcome?)
     }
 
     /// As [`Client::close`], for a program that may stop waiting for the result: see [`Client::fsync_for`].
-    pub async fn close_for(&self, file: &OpenFile, report: impl FnOnce(FsResult<()>) -> bool) {
-        self.close_classified_for(file, |result| report(result.map_err(FsError::from))).await;
-    }
-
-    /// As [`Client::close_for`], but keeps a time-out of write-back apart.
-    pub async fn close_classified_for(&self, file: &OpenFile, report: impl FnOnce(DataResult<()>) -> bool) {
+    pub async fn close_for(&self, file: &OpenFile, report: impl FnOnce(DataResult<()>) -> bool) {
         if !file.flags.writes() {
             report(Ok(()));
             return;
@@ -83,7 +78,7 @@ impl Client {
             }
         }
 
-        self.fsync_classified_for(file.ino, report).await;
+        self.fsync_for(file.ino, report).await;
     }
 
     /// Returns when the data, size and times of an inode are durable: the data on every replica, the commit
@@ -98,19 +93,14 @@ impl Client {
     /// As [`Client::fsync`], but keeps a time-out of write-back apart.
     pub async fn fsync_classified(&self, ino: InodeNo) -> DataResult<()> {
         let mut outcome = Ok(());
-        self.fsync_classified_for(ino, |synced| store_result(&mut outcome, synced)).await;
+        self.fsync_for(ino, |synced| store_result(&mut outcome, synced)).await;
         outcome
     }
 
-    /// As [`Client::fsync`], for a program that may stop waiting for the result. `report` returns whether the
-    /// program received it. If it did not, and no other caller waited, the next write, sync or close of the
-    /// file reports the lost data.
-    pub async fn fsync_for(&self, ino: InodeNo, report: impl FnOnce(FsResult<()>) -> bool) {
-        self.fsync_classified_for(ino, |result| report(result.map_err(FsError::from))).await;
-    }
-
-    /// As [`Client::fsync_for`], but keeps a time-out of write-back apart.
-    pub async fn fsync_classified_for(&self, ino: InodeNo, report: impl FnOnce(DataResult<()>) -> bool) {
+    /// As [`Client::fsync_classified`], for a program that may stop waiting for the result. `report` returns
+    /// whether the program received it. If it did not, and no other caller waited, the next write, sync or
+    /// close of the file reports the lost data.
+    pub async fn fsync_for(&self, ino: InodeNo, report: impl FnOnce(DataResult<()>) -> bool) {
         let stored = match self.inner.sync(ino).await {
             // Operations that wait for the same data would add a second time-out.
             Err(failure) if failure.has_timed_out() => {

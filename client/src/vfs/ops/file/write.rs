@@ -100,31 +100,10 @@ impl Client {
     /// # Errors
     /// As [`Client::write`].
     pub async fn append(&self, file: &OpenFile, data: &[u8], privileges: &Privileges) -> FsResult<u64> {
-        self.append_marked(file, data, privileges, || ()).await.map(|(offset, ())| offset)
+        file.fence().cancel_change(pin!(self.append_at_end(file, data, privileges))).await
     }
 
-    /// As [`Client::append`]. `mark` is called before the file's new end is visible, and its result is
-    /// returned to the caller to hold. It must not access the lease table.
-    ///
-    /// # Errors
-    /// As [`Client::write`].
-    pub async fn append_marked<M>(
-        &self,
-        file: &OpenFile,
-        data: &[u8],
-        privileges: &Privileges,
-        mark: impl Fn() -> M,
-    ) -> FsResult<(u64, M)> {
-        file.fence().cancel_change(pin!(self.append_at_end(file, data, privileges, mark))).await
-    }
-
-    async fn append_at_end<M>(
-        &self,
-        file: &OpenFile,
-        data: &[u8],
-        privileges: &Privileges,
-        mark: impl Fn() -> M,
-    ) -> FsResult<(u64, M)> {
+    async fn append_at_end(&self, file: &OpenFile, data: &[u8], privileges: &Privileges) -> FsResult<u64> {
         let transfer = self.inner.transfer(file.ino, file.uid);
         let _one_at_a_time = file.state.append.lock().await;
         let inner = &self.inner;
@@ -147,17 +126,14 @@ impl Client {
             check_end(offset, data.len() as u64)?;
             inner.take_credit(ino, offset, data.len()).await?;
 
-            let write = || {
-                let marked = mark();
-                inner.data.try_append(ino, offset, data).map(|result| result.map(|()| marked))
-            };
+            let write = || inner.data.try_append(ino, offset, data);
             match term.and_then(|_| leases.writing(ino, term, write)) {
                 Some(Some(result)) => {
-                    let marked = result?;
+                    result?;
                     let settled = inner.settle_write(file, loses).await;
                     settled.inspect_err(|error| inner.withdraw_append(ino, offset, data, error))?;
                     transfer.wrote(data.len());
-                    return Ok((offset, marked));
+                    return Ok(offset);
                 }
                 Some(None) => inner.data.room().await?,
                 // The lease was recalled before it could be used.

@@ -48,7 +48,7 @@ impl MountState {
                     .catch_up(&self.client, ino)
                     .report_close(flushed, |closed| answer.deliver(self, ino, closed.and(unlocked)))
             };
-            self.client.close_classified_for(&file.open, respond).await;
+            self.client.close_for(&file.open, respond).await;
         } else {
             answer.empty(unlocked);
         }
@@ -95,7 +95,7 @@ impl MountState {
                 deliver(checked)
             })
         };
-        self.client.fsync_classified_for(ino, respond).await;
+        self.client.fsync_for(ino, respond).await;
     }
 
     /// The last close of an open file; `locks`: those to be given up with it.
