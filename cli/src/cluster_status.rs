@@ -6,7 +6,7 @@ use dfs_client::v1::{
     MasterStatus, NodeStatus, OverviewReply, StatusReply, TierBackup, TierStatus, Timestamp,
 };
 use dfs_proto::monitor::health::is_behind;
-use dfs_proto::time::skew_warning;
+use dfs_proto::posix::time::skew_warning;
 
 /// Whether `dfs cluster upgrade` would raise the level now.
 pub fn is_upgrade_available(status: &StatusReply) -> bool {

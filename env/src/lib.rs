@@ -28,14 +28,6 @@ pub use log_rate_limit::LogRateLimit;
 pub use net::{Listener, Net, Stream};
 pub use tls::Tls;
 
-// Aliases that existing programs import.
-#[doc(hidden)]
-pub use {allocator as memory, log_rate_limit::LogRateLimit as Seldom};
-#[doc(hidden)]
-pub mod seldom {
-    pub use crate::Seldom;
-}
-
 use std::sync::Arc;
 
 /// The clock, disk, network and randomness of a process. Cheap to clone.

@@ -25,10 +25,6 @@ pub use error::{FsError, FsResult};
 pub use ids::{ByteLen, ByteOffset, ChunkId, Epoch, InodeNo, NodeId, SessionId};
 pub use version::{FeatureLevel, Versions};
 
-// Aliases that existing programs import.
-#[doc(hidden)]
-pub use posix::{acl, attr, credentials as cred, dir_cookie as cookie, time};
-
 /// The oldest protocol version that this program speaks, and the one that it puts into handshakes and chunk
 /// requests. [`Versions::SUPPORTED`] is the whole range.
 pub const PROTOCOL_VERSION: u32 = 1;

@@ -10,7 +10,7 @@ use dfs_client::v1::{OverviewReply, OverviewRequest, Role, StatusReply, StatusRe
 use dfs_env::tls::known_masters::KnownMasters;
 use dfs_proto::access::Authentication;
 use dfs_proto::monitor::health;
-use dfs_proto::time::skew_warning;
+use dfs_proto::posix::time::skew_warning;
 use futures::StreamExt;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;

@@ -2,8 +2,8 @@
 
 use super::{Inode, to_completion};
 use dfs_proto::FsResult;
-use dfs_proto::attr::FLAG_IMMUTABLE;
 use dfs_proto::object_lock::{FLAG_PINNED, ObjectLock, XATTR};
+use dfs_proto::posix::attr::FLAG_IMMUTABLE;
 use dfs_proto::v1::ChangeLock;
 
 impl Inode {

@@ -4,8 +4,9 @@
 use super::path::{self, at};
 use super::{File, FileSystem, Inode, to_completion};
 use crate::OpenFlags;
+use dfs_proto::posix::acl;
 use dfs_proto::v1::{Attr, Create, ErrorCode, KeepVersion, Kind, SetAttr, tree_change};
-use dfs_proto::{FsError, FsResult, acl};
+use dfs_proto::{FsError, FsResult};
 use std::ops::Range;
 use std::sync::Arc;
 

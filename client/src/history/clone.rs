@@ -3,7 +3,7 @@
 use super::{History, Target};
 use crate::{OpenFile, OpenFlags};
 use bytes::Bytes;
-use dfs_proto::cred::PRIVILEGED;
+use dfs_proto::posix::credentials::PRIVILEGED;
 use dfs_proto::tree::RESTORE_PREFIX;
 use dfs_proto::v1::{self, Attr, ErrorCode, Kind, SetAttr, tree_change};
 use dfs_proto::{FsError, FsResult, InodeNo};

@@ -191,7 +191,7 @@ impl Session {
         self.shared.prepares.load(Ordering::Relaxed)
     }
 
-    /// The cluster's key for hashing names into cookies (`dfs_proto::cookie`). None: the master withholds it
+    /// The cluster's key for hashing names into cookies (`dfs_proto::posix::dir_cookie`). None: the master withholds it
     /// from this client.
     #[must_use]
     pub fn hash_key(&self) -> Option<[u8; 16]> {

@@ -3,7 +3,7 @@
 
 use super::{Client, ClientState, OpenFile, own_cred};
 use dfs_proto::InodeNo;
-use dfs_proto::attr::FLAG_NOATIME;
+use dfs_proto::posix::attr::FLAG_NOATIME;
 use dfs_proto::v1::{self, Attr, Kind, Timestamp, TouchItem, mutation};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;

@@ -186,7 +186,10 @@ async fn permissions_hold_for_names_that_another_user_cached() {
         acl.extend(tag.to_le_bytes().into_iter().chain(bits.to_le_bytes()).chain(id.to_le_bytes()));
     }
     let public = InodeNo(fs.stat("/public").await.expect("stat").ino);
-    client.setxattr(&root(), public, dfs_proto::acl::ACCESS, &acl, false, false).await.expect("an ACL");
+    client
+        .setxattr(&root(), public, dfs_proto::posix::acl::ACCESS, &acl, false, false)
+        .await
+        .expect("an ACL");
     fs.as_user(user(1001)).stat("/public/f").await.expect("the ACL allows others");
     assert_eq!(code(guest.stat("/public/f").await), denied);
 }

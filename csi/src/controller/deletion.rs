@@ -11,7 +11,7 @@ use bpfman_csi::v1 as csi;
 use dfs_client::v1::tree_change::Op;
 use dfs_client::v1::{Quota, SetAttr};
 use dfs_client::{ErrorCode, FileSystem, FsResult};
-use dfs_proto::attr::{FLAG_APPEND, FLAG_IMMUTABLE};
+use dfs_proto::posix::attr::{FLAG_APPEND, FLAG_IMMUTABLE};
 
 /// A directory with snapshots cannot be removed.
 const STAYS_OR_IS_GONE: [ErrorCode; 2] = [ErrorCode::ErrorNotEmpty, ErrorCode::ErrorNotFound];

@@ -223,7 +223,7 @@ impl Bucket {
 
         file.set_xattr(XATTR, Some(json.into())).await?;
         // Every user of the bucket must obey them, whatever its default ACL is.
-        file.set_xattr(dfs_proto::acl::ACCESS, None).await?;
+        file.set_xattr(dfs_proto::posix::acl::ACCESS, None).await?;
         file.set(SetAttr { mode: Some(FILE_MODE), ..SetAttr::default() }).await?;
 
         let mut placement = crate::placement::Placement::new(&draft);

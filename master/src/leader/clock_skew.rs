@@ -7,7 +7,7 @@ use super::context::MasterContext;
 use dfs_env::Clock;
 use dfs_proto::FeatureLevel;
 use dfs_proto::limits::CLOCK_WARNING_MS;
-use dfs_proto::time::skew_warning;
+use dfs_proto::posix::time::skew_warning;
 use dfs_proto::v1::{MasterStatus, NodeStatus, SessionStatus, Timestamp};
 use std::time::Duration;
 

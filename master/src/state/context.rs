@@ -8,8 +8,9 @@ use super::kv::{CtimeLimit, Tx};
 use super::rows::{Inode, OpResult, corrupt, refused};
 use super::usage::Directories;
 use dfs_proto::limits::NAME_MAX;
+use dfs_proto::posix::dir_cookie;
 use dfs_proto::v1::{self, Cred, ErrorCode, Timestamp};
-use dfs_proto::{FeatureLevel, InodeNo, SessionId, cookie};
+use dfs_proto::{FeatureLevel, InodeNo, SessionId};
 use std::collections::BTreeMap;
 use std::io;
 
@@ -125,7 +126,7 @@ impl ApplyContext<'_> {
     }
 
     pub fn dentry_key(&self, dir: InodeNo, name: &[u8]) -> Vec<u8> {
-        keys::dentry(dir, cookie::of_name(&self.hash_key, name), name)
+        keys::dentry(dir, dir_cookie::of_name(&self.hash_key, name), name)
     }
 
     /// Removes an entry from the parent index, before the entry is removed or replaced.
@@ -165,7 +166,7 @@ pub fn find_dentry(
     dir: InodeNo,
     name: &[u8],
 ) -> io::Result<Option<v1::DentryRow>> {
-    tx.row(&keys::dentry(dir, cookie::of_name(hash_key, name), name))
+    tx.row(&keys::dentry(dir, dir_cookie::of_name(hash_key, name), name))
 }
 
 /// The inode, which must be a directory.

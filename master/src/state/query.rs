@@ -11,17 +11,18 @@ use super::ops::namespace::xattr;
 use super::permissions::{self, EXEC, READ};
 use super::rows::{Inode, OpResult, answered, corrupt, decode, number, refused};
 use bytes::Bytes;
-use dfs_proto::attr::FLAG_APPEND;
 use dfs_proto::limits::{
     DIR_PAGE_MAX, FILE_SIZE_MAX, GET_CHUNKS_MAX, INODES_BESIDE, LAYOUT_SLICES_MAX, NAME_MAX, PATH_MAX,
 };
+use dfs_proto::posix::attr::FLAG_APPEND;
+use dfs_proto::posix::dir_cookie;
 use dfs_proto::tree::{InodeClass, SNAPSHOTS_DIR};
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::v1::query::Op;
 use dfs_proto::v1::tree_query::Topic;
 use dfs_proto::v1::{self, Attr, ChunkAccess, ChunkState, Cred, ErrorCode, Kind};
-use dfs_proto::{ByteLen, ByteOffset, ChunkId, FsResult, InodeNo, NodeId, cookie};
+use dfs_proto::{ByteLen, ByteOffset, ChunkId, FsResult, InodeNo, NodeId};
 use std::collections::BTreeSet;
 use std::io;
 use std::ops::ControlFlow;
@@ -253,7 +254,7 @@ fn page_within(
     last: Option<u64>,
     wanted: usize,
 ) -> io::Result<(Vec<v1::DirEntry>, bool)> {
-    let (from, to) = keys::dentries_after(dir, cookie.max(cookie::RESERVED));
+    let (from, to) = keys::dentries_after(dir, cookie.max(dir_cookie::RESERVED));
     let to = last.map_or(to, |last| keys::dentries_after(dir, last).0);
     let mut entries: Vec<v1::DirEntry> = Vec::new();
     let mut failure = None;

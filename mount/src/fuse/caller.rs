@@ -9,7 +9,7 @@
 
 use super::state::MountState;
 use crate::procfs::{self, Rights};
-use dfs_proto::attr::POLICY_PREFIX;
+use dfs_proto::posix::attr::POLICY_PREFIX;
 use dfs_proto::posix::capabilities::{Capabilities, Capability};
 use dfs_proto::v1::Cred;
 use fuser::{Owner, Request};

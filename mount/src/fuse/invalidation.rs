@@ -10,7 +10,8 @@
 use super::state::MountState;
 use crate::kernel_cache::notify::{NotifyOutcome, log_failure};
 use crate::kernel_cache::size::KernelSize;
-use dfs_proto::{InodeNo, acl};
+use dfs_proto::InodeNo;
+use dfs_proto::posix::acl;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use std::sync::{Arc, Weak};

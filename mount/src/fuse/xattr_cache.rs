@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use dfs_client::internal::LeaseTerm;
-use dfs_proto::attr::POLICY_PREFIX;
+use dfs_proto::posix::attr::POLICY_PREFIX;
 use dfs_proto::v1::Attr;
 use lru::LruCache;
 use parking_lot::Mutex;

@@ -10,7 +10,7 @@ use super::size::KernelSize;
 use crate::id_map::{IdMap, shrink_if_sparse};
 use bytes::Bytes;
 use dfs_client::internal::LeaseTerm;
-use dfs_proto::cred::PRIVILEGED;
+use dfs_proto::posix::credentials::PRIVILEGED;
 use dfs_proto::v1::{Attr, ErrorCode, Kind};
 use dfs_proto::{FsError, FsResult, InodeNo};
 use parking_lot::{Mutex, MutexGuard};

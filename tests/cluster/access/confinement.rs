@@ -163,7 +163,8 @@ async fn an_untrusted_writer_keeps_no_set_id_bit_passes_no_flag_and_blocks_no_lo
         let huge = op!(mutation Unlink { parent: 1, name: vec![b'x'; 9 << 20].into() });
         assert_eq!(session.send(huge).await, Err(ErrorCode::ErrorTooBig));
 
-        let immutable = op!(mutation SetAttr { ino: ino, flags: Some(dfs_proto::attr::FLAG_IMMUTABLE) });
+        let immutable =
+            op!(mutation SetAttr { ino: ino, flags: Some(dfs_proto::posix::attr::FLAG_IMMUTABLE) });
         secure.attach(&secure.admin, hello()).await.attr(immutable).await;
         let mut session = secure.attach(&env, v1::Hello { opens, ..hello() }).await;
         let truncate = op!(mutation SetAttr { ino: ino, size: Some(0), by_handle: true });

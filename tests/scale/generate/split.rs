@@ -4,10 +4,11 @@
 use crate::rows::Rows;
 use dfs_master::state::keys::{self, tag};
 use dfs_master::state::{Kv, WriteSet};
+use dfs_proto::posix::dir_cookie;
 use dfs_proto::v1::{
     ChunkState, ClusterRow, CounterRow, DentryRow, DirectoryRow, ExtentRow, InodeRow, SliceRow, Timestamp,
 };
-use dfs_proto::{ByteOffset, ChunkId, InodeNo, cookie};
+use dfs_proto::{ByteOffset, ChunkId, InodeNo};
 use prost::Message;
 use std::io;
 
@@ -98,7 +99,7 @@ pub fn store(
         let ino = InodeNo(entry.ino);
         let name = part.name.as_bytes();
         rows.push(keys::inode(ino), inode.encode_to_vec())?;
-        rows.push(keys::dentry(dir, cookie::of_name(hash_key, name), name), entry.encode_to_vec())?;
+        rows.push(keys::dentry(dir, dir_cookie::of_name(hash_key, name), name), entry.encode_to_vec())?;
         rows.push(keys::slice(ino, ByteOffset(0)), slice.encode_to_vec())?;
         rows.push(keys::extent(ChunkId(slice.chunk), ByteOffset(slice.extent)), extent.encode_to_vec())?;
         rows.push(keys::parent(ino, dir, name), link.clone())?;

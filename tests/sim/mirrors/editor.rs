@@ -4,7 +4,7 @@ use super::{Directories, count};
 use crate::checkers::i24::{ROOT, Tree};
 use crate::mishaps::Outcome;
 use dfs_client::{Client, OpenFile, OpenFlags, Privileges};
-use dfs_proto::attr::{CAPABILITY, FLAG_APPEND, FLAG_IMMUTABLE, FLAG_NOATIME};
+use dfs_proto::posix::attr::{CAPABILITY, FLAG_APPEND, FLAG_IMMUTABLE, FLAG_NOATIME};
 use dfs_proto::v1::tree_change::Op;
 use dfs_proto::v1::{Create, CreateSnapshot, ErrorCode, KeepVersion, Kind, SetAttr, Timestamp};
 use dfs_proto::{FsResult, InodeNo};

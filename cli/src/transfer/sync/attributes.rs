@@ -4,8 +4,8 @@
 
 use crate::json::NotKept;
 use dfs_client::v1::{Cred, Timestamp};
-use dfs_proto::acl::{self, Acl, Tag};
-use dfs_proto::attr::{CAPABILITY, FLAG_APPEND, FLAG_IMMUTABLE, FLAG_NOATIME};
+use dfs_proto::posix::acl::{self, Acl, Tag};
+use dfs_proto::posix::attr::{CAPABILITY, FLAG_APPEND, FLAG_IMMUTABLE, FLAG_NOATIME};
 use std::collections::BTreeMap;
 
 /// The flags that forbid replacing or removing an inode.

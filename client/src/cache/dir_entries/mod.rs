@@ -12,9 +12,10 @@ mod updates;
 
 use crate::leases::LeaseTerm;
 use bytes::Bytes;
+use dfs_proto::InodeNo;
 use dfs_proto::limits::NAME_MAX;
+use dfs_proto::posix::dir_cookie;
 use dfs_proto::v1::{Attr, DirEntry, DirPage, Kind};
-use dfs_proto::{InodeNo, cookie};
 use lru::LruCache;
 use std::collections::BTreeMap;
 pub use updates::Origin;
@@ -90,7 +91,7 @@ impl DirEntries {
     }
 
     pub fn cookie(&self, name: &[u8]) -> u64 {
-        cookie::of_name(&self.hash_key.unwrap_or_default(), name)
+        dir_cookie::of_name(&self.hash_key.unwrap_or_default(), name)
     }
 
     /// Records an empty directory that this client created.
@@ -307,7 +308,7 @@ mod tests {
             let mut model = Model::default();
             let mut term = 1;
             let mut known = DirEntries::new(is_known.then_some(KEY));
-            let key = |number| (cookie::of_name(&KEY, &name(number)), name(number));
+            let key = |number| (dir_cookie::of_name(&KEY, &name(number)), name(number));
             for (at, step) in (100..).zip(steps) {
                 match step {
                     Step::Make(number) => {

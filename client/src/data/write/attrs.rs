@@ -3,8 +3,8 @@
 //! it. No I/O.
 
 use super::RunNo;
-use dfs_proto::cred::{PRIVILEGED, SET_GID};
 use dfs_proto::posix::capabilities::Capability;
+use dfs_proto::posix::credentials::{PRIVILEGED, SET_GID};
 use dfs_proto::v1::{Attr, Cred, SetAttr, Timestamp};
 
 /// The attributes that a commit can set along with its data.

@@ -2,8 +2,8 @@
 //! The client registers them when it returns the lease, and before a request that requires an open file or
 //! may take away the right to open it. No I/O.
 
-use dfs_proto::acl;
 use dfs_proto::operation::Effect;
+use dfs_proto::posix::acl;
 use dfs_proto::v1::{Cred, OpenFile, hold, mutation, query, request};
 use std::collections::BTreeMap;
 

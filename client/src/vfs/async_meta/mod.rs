@@ -2,7 +2,7 @@
 //! acknowledged before the master applies it, and applies it to the caches.
 //!
 //! With write leases on every inode involved, the client computes the outcome by the same rules as the master
-//! (`dfs_proto::attr`).
+//! (`dfs_proto::posix::attr`).
 //!
 //! ```text
 //!   program ── mkdir ──▶ cached, and write-leased? ──no──▶ synchronous request to the master

@@ -6,7 +6,7 @@ use crate::data::AttrSet;
 use crate::data::read::layout::LayoutTicket;
 use crate::leases::{Kind, LeaseTerm, Seen};
 use crate::vfs::{Client, ClientState, attr_of, check_name, entry};
-use dfs_proto::cred::PRIVILEGED;
+use dfs_proto::posix::credentials::PRIVILEGED;
 use dfs_proto::v1::{self, Attr, Cred, ErrorCode, Timestamp, mutation, query};
 use dfs_proto::{FeatureLevel, FsError, FsResult, InodeNo};
 use futures::future::OptionFuture;

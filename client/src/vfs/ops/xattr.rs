@@ -3,10 +3,11 @@
 use crate::cache::Touched;
 use crate::vfs::{Client, ClientState, entry, unexpected};
 use bytes::Bytes;
-use dfs_proto::acl::Acl;
-use dfs_proto::attr::CAPABILITY;
+use dfs_proto::posix::acl;
+use dfs_proto::posix::acl::Acl;
+use dfs_proto::posix::attr::CAPABILITY;
 use dfs_proto::v1::{self, Attr, Cred, ErrorCode, answer, mutation, query};
-use dfs_proto::{FsError, FsResult, InodeNo, acl, limits};
+use dfs_proto::{FsError, FsResult, InodeNo, limits};
 
 impl Client {
     /// Whether an inode is known to have no extended attribute of this name. [`Client::getxattr`] then needs

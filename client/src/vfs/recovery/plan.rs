@@ -11,7 +11,7 @@ use crate::data::AttrSet;
 use crate::data::write::outage::{Buffered, Pieces, Rewrite};
 use bytes::Bytes;
 use dfs_proto::FsError;
-use dfs_proto::attr::{FLAG_APPEND, FLAG_IMMUTABLE};
+use dfs_proto::posix::attr::{FLAG_APPEND, FLAG_IMMUTABLE};
 use dfs_proto::v1::{Attr, ErrorCode, Slice, Timestamp};
 use std::ops::Range;
 

@@ -7,7 +7,7 @@ use crate::files;
 use crate::http::{Failure, Field};
 use dfs_client::InodeNo;
 use dfs_client::v1::SetAttr;
-use dfs_proto::cred::PRIVILEGED;
+use dfs_proto::posix::credentials::PRIVILEGED;
 use hyper::StatusCode;
 use s3s::StdError;
 use schemars::JsonSchema;

@@ -7,7 +7,7 @@ use crate::console::request::request;
 use crate::files::{self, found, is_within, join};
 use crate::http::Failure;
 use dfs_client::{ErrorCode, FileSystem, FsError, FsResult, Inode, InodeNo};
-use dfs_proto::attr::{FLAG_APPEND, FLAG_IMMUTABLE, STICKY};
+use dfs_proto::posix::attr::{FLAG_APPEND, FLAG_IMMUTABLE, STICKY};
 
 /// Without repeated or trailing slashes, so that paths can be compared.
 pub fn normalize(path: &[u8]) -> Vec<u8> {

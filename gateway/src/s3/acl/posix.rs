@@ -8,7 +8,7 @@
 
 use super::grants::{Grantee, Grants, READ, WRITE};
 use dfs_client::{Attr, Cred, FsResult, Inode};
-use dfs_proto::acl::{self, Acl, AclEntry, Tag};
+use dfs_proto::posix::acl::{self, Acl, AclEntry, Tag};
 use std::collections::BTreeMap;
 
 pub const SEARCH: u32 = 1;
@@ -155,7 +155,7 @@ impl Access {
 mod tests {
     use super::*;
     use dfs_client::v1::Kind;
-    use dfs_proto::acl::Verdict;
+    use dfs_proto::posix::acl::Verdict;
     use proptest::prelude::*;
 
     const OWNER: u32 = 1;

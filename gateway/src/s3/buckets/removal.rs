@@ -9,7 +9,7 @@ use crate::s3::multipart::{Staging, is_expired};
 use crate::s3::object::Object;
 use dfs_client::v1::DirEntry;
 use dfs_client::{ErrorCode, Inode, TEMPORARY_PREFIX};
-use dfs_proto::attr::STICKY;
+use dfs_proto::posix::attr::STICKY;
 use s3s::dto;
 
 /// A draft has its temporary name for a moment, so one that is older than this was abandoned.

@@ -15,7 +15,7 @@ use crate::s3::payload::{self, with_checksum};
 use crate::s3::record::{Content, Record};
 use crate::s3::{Store, key};
 use dfs_client::Inode;
-use dfs_proto::attr::FLAG_IMMUTABLE;
+use dfs_proto::posix::attr::FLAG_IMMUTABLE;
 use hyper::HeaderMap;
 use s3s::crypto::{Checksum, Md5};
 use s3s::{S3Request, S3Response, dto, s3_error};

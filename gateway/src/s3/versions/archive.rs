@@ -14,7 +14,7 @@ use bytes::Bytes;
 use dfs_client::v1::SetAttr;
 use dfs_client::v1::tree_change::Op;
 use dfs_client::{ErrorCode, FsResult, Inode, InodeNo};
-use dfs_proto::attr::STICKY;
+use dfs_proto::posix::attr::STICKY;
 
 /// Marks the top. Only root can set it. The number is the format's version.
 const ARCHIVE_XATTR: &[u8] = b"trusted.s3.archive.v1";
@@ -43,7 +43,7 @@ async fn correct(bucket: &Inode) -> Result<()> {
     let owner = bucket.attr();
     let mode = Some(top.attr().mode & !STICKY | owner.mode & STICKY);
     top.set(SetAttr { uid: Some(owner.uid), gid: Some(owner.gid), mode, ..SetAttr::default() }).await?;
-    top.set_xattr(dfs_proto::acl::DEFAULT, None).await?;
+    top.set_xattr(dfs_proto::posix::acl::DEFAULT, None).await?;
     Ok(wanted_access(bucket).await?.store(&top).await?)
 }
 
@@ -94,7 +94,7 @@ impl Store<'_> {
                 .await?
                 .set_xattr(ARCHIVE_XATTR, Some(Bytes::from_static(b"1")))
                 .await?;
-            top.set_xattr(dfs_proto::acl::DEFAULT, None).await?;
+            top.set_xattr(dfs_proto::posix::acl::DEFAULT, None).await?;
             if top.attr().versions > 0 {
                 top.change_tree(Op::SetVersions(0)).await?;
             }

@@ -9,7 +9,7 @@ use crate::s3::record::Record;
 use crate::s3::slot::Slot;
 use crate::sorted_dirs::View;
 use dfs_client::Inode;
-use dfs_proto::attr::FLAG_IMMUTABLE;
+use dfs_proto::posix::attr::FLAG_IMMUTABLE;
 use dfs_proto::tree::S3_TAGS_XATTR;
 use s3s::crypto::{Checksum, Md5};
 

@@ -15,7 +15,7 @@ use crate::s3::slot::{Attempts, Slot};
 use dfs_client::Replacing;
 use dfs_client::v1::retention::Mode;
 use dfs_client::v1::{ChangeLock, Retention};
-use dfs_proto::attr::FLAG_IMMUTABLE;
+use dfs_proto::posix::attr::FLAG_IMMUTABLE;
 
 impl Slot<'_> {
     pub fn next_label(&self, history: &History, is_marker: bool) -> Label {

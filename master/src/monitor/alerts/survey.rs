@@ -10,7 +10,7 @@ use crate::state::kv::{Kv, Tx, at_one_moment};
 use crate::state::{self, trim, usage};
 use bytes::Bytes;
 use dfs_proto::InodeNo;
-use dfs_proto::attr::STICKY;
+use dfs_proto::posix::attr::STICKY;
 use dfs_proto::tree::is_within;
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::{self, Actor, Attr, Cred, HistoryAccount, Kind, query};

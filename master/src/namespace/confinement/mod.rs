@@ -16,7 +16,7 @@ use super::state::Namespace;
 use crate::leader::store_failed;
 use crate::state;
 use crate::state::access::scope::{self, Location};
-use dfs_proto::attr::FLAG_IMMUTABLE;
+use dfs_proto::posix::attr::FLAG_IMMUTABLE;
 use dfs_proto::v1::{self, ClientFrame, ErrorCode, Hello, Scope, hold, mutation, query, request};
 use dfs_proto::{FsError, FsResult, InodeNo, SessionId};
 

@@ -9,10 +9,11 @@ use crate::leader::NotLeading;
 use crate::namespace::leases::table::Clock;
 use crate::namespace::link::SessionLink;
 use crate::raft::Standing;
+use dfs_proto::posix::{acl, attr};
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::query::Op;
 use dfs_proto::v1::{Answer, ErrorCode, Query, hold};
-use dfs_proto::{InodeNo, acl, attr, tree};
+use dfs_proto::{InodeNo, tree};
 
 /// What a request needs before its response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -17,7 +17,7 @@ use crate::chunks::locations::Appends;
 use crate::leader::{NotLeading, store_failed};
 use crate::state;
 use confirmation::Reading;
-use dfs_proto::cred::PRIVILEGED;
+use dfs_proto::posix::credentials::PRIVILEGED;
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::tree_query::Topic;
 use dfs_proto::v1::{self, Answer, Attr, Cred, ErrorCode, Query, hold, query};

@@ -15,7 +15,7 @@ use super::voter::candidacy::Elections;
 use crate::storage::partial_checkpoint::TransferId;
 use crate::storage::raft_meta::{self, Vote};
 use checkpoint_receiver::next_part;
-use dfs_env::Seldom;
+use dfs_env::LogRateLimit;
 use dfs_env::defect::{self, Defect};
 use dfs_proto::v1;
 use dispatch::dispatch;
@@ -45,7 +45,7 @@ pub struct RaftService {
 }
 
 fn note_refusal(status: &Status) {
-    static REFUSED: Seldom = Seldom::new();
+    static REFUSED: LogRateLimit = LogRateLimit::new();
     if let Some(unsaid) = REFUSED.now() {
         tracing::warn!(error = status.message(), unsaid, "a message to this master was refused");
     }

@@ -5,7 +5,7 @@
 use crate::state::kv::{Kv, Tx};
 use crate::state::permissions::{self, READ, WRITE};
 use dfs_proto::InodeNo;
-use dfs_proto::cred::{GROUP_EXEC, SET_GID, SET_UID};
+use dfs_proto::posix::credentials::{GROUP_EXEC, SET_GID, SET_UID};
 use dfs_proto::v1::{Cred, Link};
 use std::io;
 

@@ -16,9 +16,10 @@ use crate::state::sort::{Combiner, Proto, Table, Workspace};
 use crate::state::usage::allowance::keys::{Item, account, account_in};
 use crate::state::usage::{Totals, allowance, ledger, owner_quotas};
 use dfs_proto::monitor::chain;
+use dfs_proto::posix::dir_cookie;
 use dfs_proto::tree::LIVE_END;
 use dfs_proto::v1::history_row::Old;
-use dfs_proto::{InodeNo, cookie, v1};
+use dfs_proto::{InodeNo, v1};
 use std::collections::BTreeSet;
 use std::io;
 
@@ -193,7 +194,8 @@ impl Found {
 
     /// The hash in an entry's key.
     pub fn hash_of(&self, link: &Link) -> u64 {
-        link.wrong_hash.unwrap_or_else(|| cookie::of_name(&self.hash_key().unwrap_or_default(), &link.name))
+        link.wrong_hash
+            .unwrap_or_else(|| dir_cookie::of_name(&self.hash_key().unwrap_or_default(), &link.name))
     }
 
     pub fn add_row(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
@@ -248,7 +250,7 @@ impl Found {
         let name = keys::tail(key, 2).ok_or_else(|| corrupt(key, "a dentry without a name"))?;
         let row: v1::DentryRow = decode(key, value)?;
         let hash = number(key, 1)?;
-        let is_right = self.hash_key().is_some_and(|hash_key| cookie::of_name(&hash_key, name) == hash);
+        let is_right = self.hash_key().is_some_and(|hash_key| dir_cookie::of_name(&hash_key, name) == hash);
 
         self.tables.dentries.append(&Link {
             ino: row.ino,

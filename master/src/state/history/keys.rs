@@ -2,8 +2,9 @@
 
 use crate::state::keys::{self, KeyRange, all_with, key, tag};
 use crate::state::rows::corrupt;
+use dfs_proto::InodeNo;
+use dfs_proto::posix::dir_cookie;
 use dfs_proto::v1::{SnapshotRow, TrashKey};
-use dfs_proto::{InodeNo, cookie};
 use std::io;
 
 pub fn snapshot(id: u64) -> Vec<u8> {
@@ -15,7 +16,7 @@ pub fn snapshot_root(root: InodeNo, id: u64) -> Vec<u8> {
 }
 
 pub fn snapshot_name(hash_key: &[u8; 16], dir: InodeNo, name: &[u8]) -> Vec<u8> {
-    key(tag::SNAPSHOT_NAME, &[dir.get(), cookie::of_name(hash_key, name)], name)
+    key(tag::SNAPSHOT_NAME, &[dir.get(), dir_cookie::of_name(hash_key, name)], name)
 }
 
 /// The row by which its owner lists a snapshot or a version.

@@ -6,7 +6,7 @@ use crate::state::context::{ApplyContext, Caller};
 use crate::state::kv::Tx;
 use crate::state::permissions::{self, SET_GID, WRITE, acl};
 use crate::state::rows::{Inode, OpResult, refused};
-use dfs_proto::attr::{CAPABILITY, FLAG_APPEND, FLAG_IMMUTABLE};
+use dfs_proto::posix::attr::{CAPABILITY, FLAG_APPEND, FLAG_IMMUTABLE};
 use dfs_proto::v1::{self, Cred, ErrorCode, Kind};
 
 /// Sets the mode, owner and times that the client buffered with a file's data, as part of the commit.

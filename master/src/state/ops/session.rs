@@ -8,10 +8,10 @@ use crate::state::lease_hints::{HintBuckets, INODES_PER_BUCKET, bucket_of};
 use crate::state::rows::{Inode, OpResult, number, refused};
 use crate::state::usage::accounting;
 use bytes::Bytes;
-use dfs_proto::attr::GENERATION;
 use dfs_proto::limits::{
     CHUNK_SIZE_MAX, CHUNK_SIZE_MIN, REPLICAS_MAX, RESERVED_BUCKETS_MAX, RESERVED_RANGES_MAX,
 };
+use dfs_proto::posix::attr::GENERATION;
 use dfs_proto::v1::system_answer::Body;
 use dfs_proto::v1::{self, Attr, ErrorCode, InoRange, Kind, LeaseKind, Timestamp, answer};
 use dfs_proto::{FeatureLevel, FsError, InodeNo, SessionId};

@@ -11,8 +11,8 @@ use dfs_proto::posix::capabilities::Capability;
 use dfs_proto::v1::{Attr, Cred, ErrorCode};
 use std::io;
 
-pub use dfs_proto::attr::{FLAG_APPEND, FLAG_IMMUTABLE, STICKY};
-pub use dfs_proto::cred::SET_GID;
+pub use dfs_proto::posix::attr::{FLAG_APPEND, FLAG_IMMUTABLE, STICKY};
+pub use dfs_proto::posix::credentials::SET_GID;
 
 /// Bits of a permission mask, as in access(2).
 pub const READ: u32 = 4;

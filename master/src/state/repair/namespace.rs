@@ -89,7 +89,7 @@ fn placeholder_inode(s: &ApplyContext<'_>, ino: InodeNo, kind: Kind, parent: Ino
     let is_dir = kind == Kind::Dir;
     let attr = Attr {
         ino: ino.get(),
-        generation: dfs_proto::attr::GENERATION,
+        generation: dfs_proto::posix::attr::GENERATION,
         kind: kind.into(),
         mode: if is_dir { 0o700 } else { 0o600 },
         nlink: if is_dir { 2 } else { 1 },

@@ -2,7 +2,7 @@
 
 use super::*;
 use dfs_proto::FeatureLevel;
-use dfs_proto::attr::FLAG_NOATIME;
+use dfs_proto::posix::attr::FLAG_NOATIME;
 use dfs_proto::posix::capabilities::{Capabilities, Capability};
 
 fn command(op: system::Op) -> v1::Command {

@@ -4,9 +4,10 @@ use super::*;
 use crate::state::keys::tag;
 use crate::state::ops::namespace::orphan::Orphan;
 use dfs_proto::limits::MEND_FAULTS_MAX;
+use dfs_proto::posix::dir_cookie;
 use dfs_proto::v1::fault::What;
 use dfs_proto::v1::{ChunkState, DentryRow, ExtentRow, InodeRow, LeaseKind};
-use dfs_proto::{ByteOffset, NodeId, SessionId, cookie};
+use dfs_proto::{ByteOffset, NodeId, SessionId};
 use proptest::prelude::*;
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
@@ -358,7 +359,7 @@ fn entries_without_inodes_and_inodes_without_entries() {
     let s = sample();
     let key = |parent, name: &str| {
         let hash_key = *b"0123456789abcdef";
-        keys::dentry(InodeNo(parent), cookie::of_name(&hash_key, name.as_bytes()), name.as_bytes())
+        keys::dentry(InodeNo(parent), dir_cookie::of_name(&hash_key, name.as_bytes()), name.as_bytes())
     };
     let entry = |ino, kind: Kind| DentryRow { ino, kind: kind.into() }.encode_to_vec();
 

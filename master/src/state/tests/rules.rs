@@ -261,7 +261,7 @@ fn immutable_and_append_only_hold_for_root_too() {
     let f = w.make(&root(), ROOT, "f", File, 0o644).unwrap();
     let flags =
         |ino, flags| w.set_attr(&root(), v1::SetAttr { ino, flags: Some(flags), ..Default::default() });
-    flags(f.ino, dfs_proto::attr::FLAG_IMMUTABLE).unwrap();
+    flags(f.ino, dfs_proto::posix::attr::FLAG_IMMUTABLE).unwrap();
     assert_eq!(code(w.chmod(&root(), f.ino, 0o600)), ErrorCode::ErrorNotPermitted);
     assert_eq!(code(w.unlink(&root(), ROOT, "f", false)), ErrorCode::ErrorNotPermitted);
     assert_eq!(code(w.link(&root(), f.ino, ROOT, "g")), ErrorCode::ErrorNotPermitted);
@@ -273,7 +273,7 @@ fn immutable_and_append_only_hold_for_root_too() {
     };
     assert_eq!(open(true).unwrap_err(), ErrorCode::ErrorNotPermitted);
 
-    flags(f.ino, dfs_proto::attr::FLAG_APPEND).unwrap();
+    flags(f.ino, dfs_proto::posix::attr::FLAG_APPEND).unwrap();
     assert_eq!(open(false).unwrap_err(), ErrorCode::ErrorNotPermitted);
     assert!(open(true).is_ok());
 
@@ -281,7 +281,7 @@ fn immutable_and_append_only_hold_for_root_too() {
     assert_eq!(code(w.set_attr(&root(), truncate)), ErrorCode::ErrorNotPermitted);
     assert_eq!(code(w.rename(&root(), (ROOT, "f"), (ROOT, "g"), "")), ErrorCode::ErrorNotPermitted);
     flags(f.ino, 0).unwrap();
-    flags(ROOT, dfs_proto::attr::FLAG_APPEND).unwrap();
+    flags(ROOT, dfs_proto::posix::attr::FLAG_APPEND).unwrap();
     assert_eq!(code(w.unlink(&root(), ROOT, "f", false)), ErrorCode::ErrorNotPermitted);
 
     w.make(&root(), ROOT, "new", File, 0o644).unwrap();

@@ -2,8 +2,8 @@
 
 use super::*;
 use ErrorCode::{ErrorAccess, ErrorConflict, ErrorNotPermitted, ErrorNotSupported, ErrorQuota};
-use dfs_proto::attr::FLAG_NOATIME;
 use dfs_proto::object_lock::FLAG_PINNED;
+use dfs_proto::posix::attr::FLAG_NOATIME;
 use dfs_proto::v1::ChangeLock;
 use dfs_proto::v1::retention::Mode;
 

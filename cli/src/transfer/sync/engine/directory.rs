@@ -8,7 +8,7 @@ use crate::error::{About, CliError};
 use crate::json::TransferAction;
 use crate::transfer::sync::attributes::{Attributes, Step, plan};
 use crate::transfer::sync::tree::{InodeOf, Shape, Tree};
-use dfs_proto::acl;
+use dfs_proto::posix::acl;
 use futures::future::LocalBoxFuture;
 use futures::{StreamExt, stream};
 use std::rc::Rc;

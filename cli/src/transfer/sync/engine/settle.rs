@@ -6,7 +6,7 @@ use crate::error::{About, CliError};
 use crate::json::NotKept;
 use crate::transfer::sync::attributes::{Attributes, STORED_FLAGS, Step, plan};
 use crate::transfer::sync::tree::{Inode, InodeOf, Tree, TreeError, TreeResult};
-use dfs_proto::attr::FLAG_NOATIME;
+use dfs_proto::posix::attr::FLAG_NOATIME;
 
 /// The mode with which a copy is created. One that gets its mode later is private until then.
 pub fn initial_mode<H>(source: &Inode<H>, gets_mode_later: bool) -> u32 {

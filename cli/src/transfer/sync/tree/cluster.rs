@@ -11,9 +11,10 @@ use dfs_client::v1::{Attr, Create, Cred, Kind, SetAttr};
 use dfs_client::{
     DirectoryTurns, ErrorCode, FsError, FsResult, InodeNo, OpenFile, OpenFlags, Privileges, Removal,
 };
-use dfs_proto::attr::POLICY_PREFIX;
+use dfs_proto::limits;
+use dfs_proto::posix::acl;
+use dfs_proto::posix::attr::POLICY_PREFIX;
 use dfs_proto::tree::{S3_ARCHIVE, S3_SETTINGS};
-use dfs_proto::{acl, limits};
 use std::ops::Range;
 use std::sync::Arc;
 

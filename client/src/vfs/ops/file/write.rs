@@ -3,7 +3,7 @@
 use crate::data::{DataResult, Under};
 use crate::vfs::ops::attr::check_end;
 use crate::vfs::{Client, ClientState, OpenFile, Privileges};
-use dfs_proto::attr::{FLAG_APPEND, FLAG_IMMUTABLE};
+use dfs_proto::posix::attr::{FLAG_APPEND, FLAG_IMMUTABLE};
 use dfs_proto::v1::{Cred, ErrorCode};
 use dfs_proto::{FsError, FsResult, InodeNo};
 use std::pin::pin;

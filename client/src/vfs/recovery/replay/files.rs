@@ -5,7 +5,7 @@ use crate::data::write::outage::Pieces;
 use crate::journal::record::{Attrs, Body, Data, EntryId, Record};
 use crate::vfs::recovery::plan::span;
 use crate::vfs::{OpenFile, OpenFlags, own_cred};
-use dfs_proto::attr::FLAG_APPEND;
+use dfs_proto::posix::attr::FLAG_APPEND;
 use dfs_proto::v1::{self, Attr, Cred, ErrorCode, Timestamp};
 use dfs_proto::{FsResult, InodeNo};
 use futures::future::join_all;

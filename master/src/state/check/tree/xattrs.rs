@@ -6,7 +6,7 @@ use crate::state::check::{Subject, Violations};
 use crate::state::keys;
 use crate::state::permissions::acl;
 use dfs_proto::InodeNo;
-use dfs_proto::attr::CAPABILITY;
+use dfs_proto::posix::attr::CAPABILITY;
 
 pub fn key_of(row: &XattrPart) -> Vec<u8> {
     keys::xattr(InodeNo(row.ino), &row.name, row.part)

@@ -11,8 +11,9 @@ use crate::state::history::keys::trash;
 use crate::state::keys::{self, tag};
 use crate::state::kv::Tx;
 use crate::state::rows::{corrupt, number};
+use dfs_proto::InodeNo;
+use dfs_proto::posix::dir_cookie;
 use dfs_proto::v1::{TrashIndex, TrashKey, TrashRow, TreeState};
-use dfs_proto::{InodeNo, cookie};
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
@@ -46,7 +47,8 @@ impl Subject {
 
     fn prefixes(hash_key: &[u8; 16], path: &[u8]) -> impl Iterator<Item = Self> {
         let ends = (1..=path.len()).filter(move |end| path.get(*end).is_none_or(|byte| *byte == b'/'));
-        ends.take(DEPTH_MAX).map(move |end| Self(Self::PATH_BIT | cookie::of_name(hash_key, &path[..end])))
+        ends.take(DEPTH_MAX)
+            .map(move |end| Self(Self::PATH_BIT | dir_cookie::of_name(hash_key, &path[..end])))
     }
 
     fn is_directory(self) -> bool {

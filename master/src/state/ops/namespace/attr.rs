@@ -12,9 +12,9 @@ use crate::state::ops::object_lock;
 use crate::state::permissions::{self, WRITE};
 use crate::state::rows::{FLAGS_MODIFIABLE, Inode, OpResult, refused};
 use dfs_proto::InodeNo;
-use dfs_proto::attr::{FLAG_APPEND, FLAG_IMMUTABLE};
 use dfs_proto::limits::{CHUNK_SIZE_MAX, CHUNK_SIZE_MIN, REPLICAS_MAX};
 use dfs_proto::object_lock::FLAG_PINNED;
+use dfs_proto::posix::attr::{FLAG_APPEND, FLAG_IMMUTABLE};
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::{self, Cred, ErrorCode, Kind};
 

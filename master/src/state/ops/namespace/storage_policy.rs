@@ -8,7 +8,7 @@ use super::attr;
 use crate::state::context::{ApplyContext, Caller};
 use crate::state::rows::{OpResult, refused};
 use dfs_proto::InodeNo;
-use dfs_proto::attr::POLICY_PREFIX;
+use dfs_proto::posix::attr::POLICY_PREFIX;
 use dfs_proto::units::parse_bytes;
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::{self, Attr, ErrorCode, SetAttr};

@@ -40,10 +40,10 @@ fn append_only_files_accept_commits_past_their_end_and_immutable_ones_none() {
     };
     assert_eq!(commit(&[(0, 10)]), Ok(()));
 
-    flags(dfs_proto::attr::FLAG_APPEND);
+    flags(dfs_proto::posix::attr::FLAG_APPEND);
     assert_eq!(commit(&[(5, 10)]), Err(ErrorCode::ErrorNotPermitted));
     assert_eq!(commit(&[(15, 5), (10, 5)]), Ok(()));
-    flags(dfs_proto::attr::FLAG_IMMUTABLE);
+    flags(dfs_proto::posix::attr::FLAG_IMMUTABLE);
     assert_eq!(commit(&[(20, 5)]), Err(ErrorCode::ErrorNotPermitted));
 
     flags(0);

@@ -51,7 +51,7 @@ fn a_change_that_passed_its_first_step_may_take_all_until_it_is_answered() {
     let fixed = v1::SetAttr {
         ino,
         mode: Some(0o600),
-        flags: Some(dfs_proto::attr::FLAG_IMMUTABLE),
+        flags: Some(dfs_proto::posix::attr::FLAG_IMMUTABLE),
         ..Default::default()
     };
     beside(&root(), mutation::Op::SetAttr(fixed)).unwrap();

@@ -10,7 +10,7 @@ use crate::fuse::state::{Dfs, MountState};
 use crate::kernel_cache::names::NameReply;
 use crate::kernel_cache::size::KernelSize;
 use dfs_client::OpenFile;
-use dfs_proto::attr::FLAG_IMMUTABLE;
+use dfs_proto::posix::attr::FLAG_IMMUTABLE;
 use dfs_proto::{InodeNo, v1};
 use fuser::{Errno, FileHandle, FopenFlags, Generation, InitFlags, Owner, ReplyCreate, ReplyOpen, Request};
 use std::sync::Arc;

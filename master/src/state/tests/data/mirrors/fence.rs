@@ -3,7 +3,7 @@
 use super::*;
 use crate::state::ops::mirrors::key;
 use crate::state::tests::levels::started_at;
-use dfs_proto::attr::FLAG_IMMUTABLE;
+use dfs_proto::posix::attr::FLAG_IMMUTABLE;
 use dfs_proto::v1::MirrorRow;
 use dfs_proto::v1::mirror_row::State;
 use mutation::Op;

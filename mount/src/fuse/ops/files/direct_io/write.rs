@@ -13,7 +13,7 @@ use crate::fuse::reply::Responder;
 use crate::fuse::state::MountState;
 use bytes::Bytes;
 use dfs_client::Privileges;
-use dfs_proto::attr::{CAPABILITY, FLAG_APPEND};
+use dfs_proto::posix::attr::{CAPABILITY, FLAG_APPEND};
 use dfs_proto::v1::{Cred, ErrorCode};
 use dfs_proto::{FsError, FsResult, InodeNo};
 use fuser::{ReplyWrite, Request, WriteFlags};
