@@ -20,10 +20,9 @@ FAULT_SUITES = {
     "faults/programs": ["test_programs.py", "test_checks.py"],
     "faults/gateways": ["test_gateways.py"],
     "faults/outages": ["outages"],
-    "faults/old_mounts": ["test_old_mounts.py"],
 }
-# The commit of each earlier release, and the variable that names its programs.
-RELEASES = {"0.1.0": ("9fe006f", "DFS_OLD_BIN_DIR"), "0.2.0": ("e8adc1a", "DFS_OLD_MOUNT_BIN_DIR")}
+# The commit of the last release, and the variable that names its programs.
+RELEASES = {"0.3.0": ("6659bbe", "DFS_OLD_BIN_DIR")}
 # These build dfs or its packages, or boot a kernel. The gate also leaves out what runs an earlier release.
 FULL_ONLY = {"install/containers", "install/from_source", "install/packages", "mount/old_kernel"}
 # It repeats long scenarios with the other state engine.
@@ -35,7 +34,7 @@ FULL_ONLY |= {"console/long_export"}
 # It creates a million files.
 FULL_ONLY |= {"mount/memory"}
 # The tests of these parts mostly wait, so this many run at once.
-WORKERS = {"faults/outages": 12, "faults/old_mounts": 3, "journal/replay": 5, "journal/safety": 3}
+WORKERS = {"faults/outages": 12, "journal/replay": 5, "journal/safety": 3}
 # In the gate this part has only one test.
 FULL_WORKERS = WORKERS | {"mirror/site_loss": 4}
 FULL_TIMEOUTS = {
@@ -79,6 +78,7 @@ CONTAINERD |= {"/usr/lib/cni/bridge": "containernetworking-plugins", "busybox": 
 # Installed only for the scenario that needs them.
 EXTRA_PACKAGES = {
     "backups/automatic": {"faketime": "faketime"},
+    "compatibility/migration_of_release": {"faketime": "faketime"},
     "commands/archive": {"setcap": "libcap2-bin"},
     "exports/nfs": {
         "ganesha.nfsd": "nfs-ganesha",

@@ -159,11 +159,11 @@ class Selection(unittest.TestCase):
         gate = scenarios.names(full=False)
         self.assertEqual(set(map(scenarios.family, scenarios.FILES)) - set(map(scenarios.family, gate)), set())
         self.assertEqual(scenarios.releases("compatibility/rolling_upgrade"), scenarios.RELEASES.keys())
-        self.assertNotIn("faults/old_mounts", gate)
+        self.assertNotIn("compatibility/rolling_upgrade", gate)
 
     def test_an_earlier_release_takes_no_other_tests_out_of_the_gate(self):
         for name in filter(scenarios.releases, scenarios.FILES):
-            self.assertRegex(name, r"^compatibility/|[/_](old|mixed)(_|$)", "give that test its own module")
+            self.assertRegex(name, r"^compatibility/", "give that test its own module")
 
     def test_new_scripts_are_linted_and_released_ones_are_not(self):
         self.assertIn("tests/checks/runner.py", checks.linted("python"))

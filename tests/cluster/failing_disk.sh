@@ -29,7 +29,6 @@ listen = "$DFS_MASTERS"
 data = "$DATA/master"
 cluster_key_file = "$WORK/key"
 reserve = "8MiB"
-${DFS_TEST_LEVEL:+initial_level = $DFS_TEST_LEVEL}
 $DFS_MASTER_SETTINGS
 TOML
 ready() { dfs status --ready 0 2>/dev/null; }
@@ -73,6 +72,3 @@ dfs fsck --cluster-key-file "$WORK/key" || fail "fsck found something"
 kill -TERM "$master"
 wait "$master" || fail "the master does not stop as it should"
 master=''
-
-# The sync journal overwrites blocks that this disk has, so the state store may have failed first. Level 6 has no journal.
-[[ ${DFS_TEST_LEVEL:-} ]] || DFS_TEST_LEVEL=6 bash "${BASH_SOURCE[0]}"

@@ -17,7 +17,7 @@ from .actor import PATIENCE
 ROOT = Path(__file__).resolve().parents[2]
 RELEASE_BUILD = ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "release"
 PROGRAMS = Path(os.environ.get("DFS_BIN_DIR") or RELEASE_BUILD).resolve()
-RELEASE_VARIABLES = {"0.1.0": "DFS_OLD_BIN_DIR", "0.2.0": "DFS_OLD_MOUNT_BIN_DIR"}
+RELEASE_VARIABLES = {"0.3.0": "DFS_OLD_BIN_DIR"}
 FULL = os.environ.get("DFS_TEST_SIZE", "full") != "short"
 MIB = 1 << 20
 # Options of `run` for a user without privileges.

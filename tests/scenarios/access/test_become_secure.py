@@ -11,7 +11,7 @@ from harness.settings import write_settings
 
 class OpenCluster(Cluster):
     def __init__(self, sandbox, tls):
-        settings = {"initial_level": 1, "replicas": 2, "min_replicas": 2}
+        settings = {"replicas": 2, "min_replicas": 2}
         super().__init__(sandbox, masters=3, chunkds=2, settings=settings)
         self.samples = Samples(self)
         self.edits = {name: {} for name in self.address}
@@ -87,7 +87,6 @@ def test_an_open_cluster_becomes_secure_while_a_mount_writes(sandbox, tls):
     cluster.wait_shown("the cluster is open")
     cluster.refused(1, "has no identities", "access", "ls")
     cluster.wait_replicated()
-    cluster.dfs("cluster", "upgrade")
     cluster.mount_in_background()
 
     accept_credentials(cluster)

@@ -150,8 +150,8 @@ def test_a_drain_moves_the_backup_and_its_loss_is_a_warning(sandbox):
 
 
 @pytest.mark.needs("faketime")
-def test_an_old_cluster_below_level_7_is_warned_until_it_has_a_backup(sandbox):
-    cluster = Cluster(sandbox, chunkds=0, settings={"initial_level": 6})
+def test_an_old_cluster_without_a_schedule_is_warned_until_it_has_a_backup(sandbox):
+    cluster = Cluster(sandbox, chunkds=0, settings={"backup_every_s": 0})
     library = next(Path("/usr/lib").glob("**/libfaketimeMT.so.1"))
     past = {"LD_PRELOAD": library, "FAKETIME": "-3d", "FAKETIME_DONT_FAKE_MONOTONIC": 1}
     cluster.variables["master-1"] = past
@@ -159,10 +159,9 @@ def test_an_old_cluster_below_level_7_is_warned_until_it_has_a_backup(sandbox):
     cluster.variables.clear()
     cluster.restart("master-1")
 
-    cluster.wait_shown("no recent backup.*dfs cluster upgrade")
+    cluster.wait_shown("no recent backup.*backup_every_s")
     assert "no recent backup" in cluster.dfs("doctor", check=False).stdout
     assert "no recent backup" in cluster.dfs("backup", "ls").stderr
-    cluster.refused(1, "needs feature level 7", "backup", "now")
 
     run(*cluster.command("master-1"), "backup", cluster.home / "backup")
     assert cluster.json("backup", "status")["warning"] is None

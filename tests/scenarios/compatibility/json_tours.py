@@ -93,7 +93,7 @@ def history(sandbox, dfs):
 
 
 def members(sandbox, dfs):
-    cluster = dfs.use(Cluster(sandbox, settings={"initial_level": 5}).up())
+    cluster = dfs.use(Cluster(sandbox).up())
     dfs("status --ready 3")
     dfs("status --ready 4", status=1)
     dfs("health", until=bool)
@@ -102,10 +102,9 @@ def members(sandbox, dfs):
     dfs("node undrain chunkd-3")
     dfs("node drain missing", status=1)
 
-    # A new leader does not know which level the stopped daemon supports.
     cluster.stop("chunkd-3", "master-1")
     cluster.start("master-1")
-    dfs("status", until=lambda status: status["upgrade_blockers"])
+    dfs("status", until=bool)
     dfs("health", status=1, until=bool)
     dfs("doctor", status=1)
     dfs("node remove 127.0.0.1:7203", until=bool)

@@ -265,22 +265,16 @@ def open_directories(fixture):
     for name in [first, *others]:
         make_leader(cluster, name)
         verify(cluster, tree)
-    # Programs without feature levels check a fixture when they make it.
-    if cluster.succeeds("cluster", "--help"):
-        cluster.dfs("cluster", "upgrade")
+    if cluster.json("cluster", "upgrade")["raised"]:
         verify(cluster, tree)
     if secure_settings(cluster.home):
         verify_access(cluster)
-    has_history = cluster.status().get("level", 1) >= 4
-    if has_history:
-        start_history(cluster, tree)
+    start_history(cluster, tree)
     verify(cluster, modify(cluster))
-    if has_history:
-        without_numbers = {
-            path: {key: entry[key] for key in entry.keys() - {"ino"}} for path, entry in tree.items()
-        }
-        manifest.compare(without_numbers, manifest.describe(f"{cluster.mount('reader')}/.snapshots/upgraded"))
-        assert "/data/clone" in cluster.dfs("trash", "ls").stdout
+
+    without_numbers = {path: {key: entry[key] for key in entry.keys() - {"ino"}} for path, entry in tree.items()}
+    manifest.compare(without_numbers, manifest.describe(f"{cluster.mount('reader')}/.snapshots/upgraded"))
+    assert "/data/clone" in cluster.dfs("trash", "ls").stdout
     if "./mirrors" in tree:
         stored_mirrors.promote(cluster)
 

@@ -6,7 +6,7 @@ import random
 import threading
 import time
 
-from harness.basics import PROGRAMS, released, run
+from harness.basics import PROGRAMS, released
 from harness.calls import sync
 from harness.loopback import Cluster
 
@@ -133,15 +133,6 @@ class Rollout:
         leader = self.cluster.leader()
         return sorted(self.cluster.masters, key=lambda name: name != leader)
 
-    def upgrade(self, status, why):
-        result = self.cluster.dfs("cluster", "upgrade", programs=self.programs["new"], check=False)
-        said = (result.stdout + result.stderr).strip()
-        assert result.returncode == status, (
-            f"{why}: dfs cluster upgrade exited with {result.returncode}, not {status}: {said}"
-        )
-        print(f"{why}: exit {status}: {said}")
-        self.progress(why)
-
     def verify(self, release):
         top = self.cluster.mount("reader", programs=self.programs[release])
         for name, digest in self.synced[:]:
@@ -158,37 +149,10 @@ def old_command_works(cluster, old):
     cluster.dfs("rm", "-r", "/by-old-command", programs=old)
 
 
-def old_master_refuses(rollout, name):
-    cluster = rollout.cluster
-
-    def contents():
-        return sorted(
-            run("find", cluster.data(name), "-type", "f", "-exec", "sha256sum", "{}", "+").stdout.splitlines()
-        )
-
-    rollout.stop(name)
-    before = contents()
-    result = cluster.run(
-        "dfs-master",
-        "--config",
-        cluster.config(name),
-        programs=rollout.programs["old"],
-        check=False,
-        timeout=20,
-    )
-    lines = (result.stdout + result.stderr).strip().splitlines()
-    assert result.returncode in (1, 2), f"the old master exited with {result.returncode}: {lines}"
-    assert len(lines) == 1, f"the old master exited with {result.returncode}: {lines}"
-    assert contents() == before, "the old master changed the data directory"
-    print(f"an old master exits with {result.returncode}: {lines[0]}")
-
-    rollout.start(name, "new")
-    cluster.wait_replicated()
-
-
-def upgrade_go_back_and_upgrade(sandbox, old, new):
+def test_upgrade_go_back_and_upgrade(sandbox):
+    old = released("0.3.0")
     cluster = Cluster(sandbox, 3, 4, SETTINGS, programs=old).up()
-    rollout = Rollout(cluster, old, new)
+    rollout = Rollout(cluster, old, PROGRAMS)
     mounts = ["mount-1", "mount-2"]
     chunkds = cluster.chunkds
     # "mount-old" is never replaced.
@@ -196,12 +160,7 @@ def upgrade_go_back_and_upgrade(sandbox, old, new):
         rollout.start(name, "old")
 
     rollout.checkpoint()
-    rollout.upgrade(1, "everything is old")
-
-    rollout.replace(rollout.leader_first(), "new")
-    rollout.replace(chunkds[:-1], "new")
-    rollout.upgrade(1, "one chunk daemon is old")
-    rollout.replace([chunkds[-1], *mounts], "new")
+    rollout.replace([*rollout.leader_first(), *chunkds, *mounts], "new")
     rollout.checkpoint()
 
     # Back to the old release.
@@ -212,26 +171,12 @@ def upgrade_go_back_and_upgrade(sandbox, old, new):
 
     # Forward again, masters last.
     rollout.replace([*mounts, *chunkds], "new")
-    leader, *followers = rollout.leader_first()
-    rollout.replace(followers, "new")
-    rollout.upgrade(1, "the master that led is old")
-    rollout.replace([leader], "new")
-    follower = rollout.leader_first()[-1]
-    rollout.replace([follower], "old")
-    rollout.upgrade(1, "a follower is old again")
-    rollout.replace([follower], "new")
-    cluster.programs = new
-    rollout.upgrade(0, "every daemon is new")
-    rollout.upgrade(0, "the level is raised already")
+    rollout.replace(rollout.leader_first()[::-1], "new")
+    cluster.programs = PROGRAMS
+    assert cluster.json("cluster", "upgrade")["raised"] is False
 
     rollout.checkpoint()
     old_command_works(cluster, old)
-    rollout.replace(["mount-1"], "old")
-    for name in rollout.leader_first():
-        old_master_refuses(rollout, name)
-        rollout.progress(f"{name} is back")
-
-    rollout.replace(chunkds, "new")
 
     for name in list(rollout.writers):
         rollout.stop(name)
@@ -239,11 +184,3 @@ def upgrade_go_back_and_upgrade(sandbox, old, new):
     rollout.verify("new")
     cluster.fsck(90)
     print(f"{len(rollout.synced)} files, 0 errors, longest round {rollout.longest:.2f} s")
-
-
-def test_from_0_1_0(sandbox):
-    upgrade_go_back_and_upgrade(sandbox, released("0.1.0"), PROGRAMS)
-
-
-def test_from_0_2_0(sandbox):
-    upgrade_go_back_and_upgrade(sandbox, released("0.2.0"), PROGRAMS)

@@ -20,28 +20,22 @@ def start(sandbox, settings):
     return site, User(site, "ann", "--user", "1001:1001")
 
 
-def link_of_release_0_2(user, path):
+def link_from_before_level_7(user, path, file=None):
+    """Such a link has no row. It names the file's inode, or else only its path."""
     expires = int(time.time() + 3600) * 1000
-    mac = hmac.digest(user.secret.encode(), b"share link\0" + expires.to_bytes(8, "little") + path.encode(), "sha256")
-    return {"url": f"/share?ticket={user.key}.{expires}.{mac[:16].hex()}&path={path}"}
+    binding = f"file={file.stat().st_ino}" if file else ""
+    subject = f"{path}\0{binding}" if file else path
+    mac = hmac.digest(user.secret.encode(), b"share link\0" + expires.to_bytes(8, "little") + subject.encode(), "sha256")
+    return {"url": f"/share?ticket={user.key}.{expires}.{mac[:16].hex()}&path={path}&{binding}"}
 
 
 def test_links_from_before_level_7_keep_working(sandbox):
-    site, user = start(sandbox, {"initial_level": 6})
-    links = [link_of_release_0_2(user, "/file"), share(user, "/file"), share(user, "/replaced")]
+    site, user = start(sandbox, {})
+    links = [link_from_before_level_7(user, "/file")]
+    links += [link_from_before_level_7(user, f"/{name}", site.top / name) for name in ("file", "replaced")]
     assert User(site, "admin").dav("PUT", "/replaced", b"private").status == 204
     assert list(map(download, links)) == [b"shared", b"shared", 404]
 
-    assert not ask(user, "POST", "connect")["replaceable"]
-    assert send(User(site, "admin"), "POST", "revoke", name="gateway").status == 409
-    assert send(User(site, "admin"), "POST", "revoke", name=User(site, "former", "--admin").name).status == 200
-    for method, call in [("POST", "share"), ("GET", "links"), ("POST", "replace-secret")]:
-        response = send(user, method, call, path="/file", expires="1h", password="p")
-        assert (response.status, b"level 7" in response.data) == (501, True), call
-
-    site.dfs("cluster", "upgrade")
-    assert share(user, "/file")["id"]
-    assert list(map(download, links)) == [b"shared", b"shared", 404]
     ask(user, "POST", "replace-secret")
     assert list(map(download, links)) == [401] * 3
 

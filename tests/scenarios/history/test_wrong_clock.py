@@ -35,9 +35,9 @@ def days_ahead(directory):
     return round((directory.stat().st_mtime - time.time()) / DAY)
 
 
-@pytest.mark.parametrize(("level", "days"), [(6, 400), (7, -400)])
-def test_a_master_ignores_its_wrong_clock_while_running_and_from_boot(sandbox, level, days):
-    site = Site(sandbox, ["master-1"], initial_level=level).up()
+@pytest.mark.parametrize("days", [400, -400])
+def test_a_master_ignores_its_wrong_clock_while_running_and_from_boot(sandbox, days):
+    site = Site(sandbox, ["master-1"]).up()
     site.make_history()
 
     site.set_clock(days)
@@ -99,23 +99,8 @@ def test_a_hold_of_the_future_lasts_its_period(sandbox):
     assert [days_until(hold["until"]) for hold in site.status()["backups"]] == [2]
 
 
-def test_a_future_time_of_level_6_spares_locks_and_ends_with_the_upgrade(sandbox):
-    site = Site(sandbox, ["master-1", "chunkd-1"], initial_level=6)
-    site.reboot(60)
-    site.reboot(0)
-    site.wait_shown("file times stand still")
-    site.make_history()
-    site.refused(1, "locked", "snapshot", "rm", "/", "locked")
-
-    site.dfs("cluster", "upgrade")
-    mount = site.mount()
-    site.wait_for("the time is back", lambda: days_ahead(mount) == 0, interval=0.5)
-    site.check_history()
-    site.fsck()
-
-
-def test_level_6_expires_nothing_at_a_second_start_with_a_wrong_clock(sandbox):
-    site = Site(sandbox, ["master-1", "chunkd-1"], initial_level=6).up()
+def test_nothing_expires_at_a_second_start_with_a_wrong_clock(sandbox):
+    site = Site(sandbox, ["master-1", "chunkd-1"]).up()
     site.make_history()
     site.reboot(60)
     site.dfs("mkdir", "/during")

@@ -126,15 +126,13 @@ def check_a_refused_restore(sandbox, programs, account):
     assert (top / "file").read_bytes() == b"b" * 100
 
 
-def test_users_and_groups_in_files_from_before_the_upgrade(sandbox):
-    cluster, top = start(sandbox, initial_level=6)
+def test_users_and_groups_in_files_from_before_their_quotas(sandbox):
+    cluster, top = start(sandbox)
     for name, owner in (("mine", 1000), ("roots", 0)):
         write_synced(top / name, bytes(600_000))
         os.chown(top / name, owner, owner)
     os.setxattr(top / "mine", "user.a", bytes(10_239))
-    cluster.refused(1, "feature level 7", "quota", "set", "/top", "--user", "1000", "--bytes", "1MiB")
 
-    cluster.dfs("cluster", "upgrade")
     cluster.dfs("quota", "set", "/top", "--user", "1000", "--bytes", "1MiB")
     cluster.dfs("quota", "set", "/top", "--group", "root", "--files", "1")
     assert used(cluster) == [610_000, 600_000]
@@ -171,14 +169,13 @@ def test_users_and_groups_in_files_from_before_the_upgrade(sandbox):
 
 
 def test_only_a_new_quota_gets_a_history_allowance_by_default(sandbox):
-    cluster = Cluster(sandbox, 1, 1, {"initial_level": 6}).up()
+    cluster = Cluster(sandbox, 1, 1).up()
 
     def allowance(*options):
         return cluster.json("quota", "set", "/", *options).get("quota_history_bytes")
 
-    assert allowance("--bytes", "1000") is None
-    cluster.refused(1, "feature level 7", "quota", "set", "/", "--history", "1000")
-    cluster.dfs("cluster", "upgrade")
+    assert allowance("--bytes", "1000") == 1000
+    assert allowance("--history", "off") is None
     assert allowance("--bytes", "2000") is None
     assert allowance("--user", "7", "--bytes", "3000") == 3000
     assert allowance("--history", "4000") == allowance("--history-rows", "9") == 4000

@@ -75,12 +75,10 @@ def test_encrypted_and_coded_data_is_freed_once_its_snapshot_is_gone(start):
     assert cluster.forms("/truncated") == forms
 
 
-@pytest.mark.parametrize("change", ["upgrade", "new key"])
-def test_data_that_was_cut_earlier_is_freed_after(start, change):
-    level = 6 if change == "upgrade" else 7
+def test_data_that_was_cut_earlier_is_freed_after_a_new_key(start):
     # The chunk is still open at the change.
-    cluster = start({"initial_level": level, "compact_after_s": 3600, "chunk_size": "64MiB"})
+    cluster = start({"compact_after_s": 3600, "chunk_size": "64MiB"})
     cluster.dfs("keys", "enable")
     cut(cluster, write(cluster))
-    cluster.dfs(*(("cluster", "upgrade") if change == "upgrade" else ("keys", "rotate")))
+    cluster.dfs("keys", "rotate")
     check_freed(cluster)

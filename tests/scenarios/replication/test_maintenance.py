@@ -108,14 +108,13 @@ def test_only_the_last_copy_is_repaired_until_maintenance_ends(sandbox):
     cluster.wait_for("there is a third copy", lambda: copied(cluster) == 2 * MIB)
 
 
-def test_bad_input_drains_and_an_old_feature_level(sandbox):
-    cluster = Cluster(sandbox, settings={"initial_level": 6}).up()
+def test_bad_input_a_whole_host_and_drains(sandbox):
+    cluster = Cluster(sandbox).up()
     for options in ([], ["--for", "0"], ["--for", "30M"], ["--for", "1m", "--end"]):
         assert cluster.dfs("node", "maintenance", "chunkd-1", *options, check=False).returncode == 2
     cluster.refused(1, "there is no chunk daemon", "node", "maintenance", "missing", "--end")
 
-    assert "an election ends" in cluster.dfs("node", "maintenance", "127.0.0.1", "--for", "1h").stderr
-    cluster.dfs("cluster", "upgrade")
+    cluster.dfs("node", "maintenance", "127.0.0.1", "--for", "1h")
     cluster.dfs("node", "maintenance", "chunkd-2", "--end")
     cluster.restart("master-1")
     assert [bool(node(cluster, name)["maintenance_s"]) for name in cluster.chunkds] == [True, False, True]

@@ -103,7 +103,7 @@ def test_purged_trash_stays_free_and_goes_before_other_trash(start):
     cluster.wait_for("df is right", lambda: 5 < cluster.free() < 6)
 
 
-@pytest.mark.parametrize("more", [{"encrypt": True}, {"initial_level": 6}], ids=["encrypted", "level-6"])
+@pytest.mark.parametrize("more", [{"encrypt": True}, {}], ids=["encrypted", "plain"])
 def test_trash_that_an_explicit_backup_holds_is_not_free_until_its_release(sandbox, start, more):
     cluster = start(more=more | {"wrapping_key_file": write_key(sandbox.work / "wrapping.key")})
     cluster.discard("/held", 10)

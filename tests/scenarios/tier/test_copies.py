@@ -53,9 +53,8 @@ class Site(Cluster):
 
 
 @pytest.fixture
-def original(sandbox, bucket, request):
+def original(sandbox, bucket):
     site = Site(sandbox, 1)
-    site.configure("master-1", {"initial_level": getattr(request, "param", None)})
     site.up()
     configure_tier(site, bucket, "--backups-kept", "1", "--backup-every", "0")
     site.upload("/shared")
@@ -116,19 +115,3 @@ def test_a_cloned_site_overwrites_nothing_and_a_restore_asks_which_is_meant(sand
     assert "several copies of this cluster" in refusal
     restored.restore(bucket, "--backup", re.search(r"--backup (\d+) \(led by 127.0.0.1:7101", refusal)[1])
     assert restored.up().dfs("cat", "/new").stdout == texts[original]
-
-
-@pytest.mark.parametrize("original", [6], indirect=True)
-def test_a_cloned_master_deletes_nothing_at_a_level_without_claims(sandbox, bucket, original):
-    original.kill(*SERVERS)
-    before = bucket.objects("").keys()
-    clone = Site(sandbox, 2, original)
-    shutil.copytree(original.data("master-1"), clone.data("master-1"))
-    clone.start("master-1")
-    clone.wait_shown("leader")
-
-    clone.dfs("rm", "/shared")
-    clone.dfs("tier", "backup", "cold")
-    clone.wait_deferred("only 0 of 1 chunk daemons")
-    assert before <= bucket.objects("").keys()
-    assert not bucket.objects("/claims-v1/")
