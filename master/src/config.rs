@@ -370,10 +370,6 @@ impl Config {
             ));
         }
 
-        if self.encryption.encrypt && self.initial_level < FeatureLevel::V3 {
-            return fail("encrypt = true needs an initial_level of 3 or more".to_owned());
-        }
-
         if self.reserve_bytes > 0 {
             within("reserve", self.reserve_bytes, 4 << 20, 1 << 40)?;
         }
@@ -473,8 +469,10 @@ impl File {
 
         let newest = FeatureLevel::NEWEST;
         let level = self.initial_level.unwrap_or(newest.get());
-        let initial_level = FeatureLevel::supported(level)
-            .ok_or_else(|| ConfigError(format!("initial_level = {level} is not between 1 and {newest}")))?;
+        let initial_level = FeatureLevel::supported(level).filter(|level| *level >= FeatureLevel::MINIMUM);
+        let initial_level = initial_level.ok_or_else(|| {
+            ConfigError(format!("initial_level = {level} is not supported: remove it, or set it to {newest}"))
+        })?;
         let ttl = self.session_ttl_s.checked_mul(1000);
         let compact_after = self.compact_after_s.checked_mul(1000);
         let listen = with_default_port(&self.listen, MASTER_PORT);

@@ -1,10 +1,11 @@
 //! The leader's subsystems: builds them after an election and lists their background jobs.
 //!
-//! A new leader waits until all committed entries are applied, initialises a new cluster, and loads sessions,
-//! daemons and unsealed chunks from the applied state.
+//! A new leader waits until all committed entries are applied, initialises a new cluster or migrates an old one,
+//! and loads sessions, daemons and unsealed chunks from the applied state.
 
 use crate::access::AccessControl;
 use crate::backup::chunk_holds::HoldExpiry;
+use crate::backup::migration;
 use crate::backup::state::Backups;
 use crate::backup::tier_upkeep::TierUpkeep;
 use crate::chunks::compact::{self, Compactions, Compactor};
@@ -76,7 +77,9 @@ impl Term for Subsystems {
         let doubts_time = term_start::hold(master)?;
         let kv = master.node.kv();
         let cluster = load_or_init_cluster(master).await?;
-        keyring::begin_term(master, &cluster).await?;
+        keyring::begin_term(master).await?;
+        migration::run(master).await?;
+        keyring::encrypt_if_new(master, &cluster).await?;
         compact::release_all(master)
             .await
             .map_err(|error| error.during("abandoning the compactions of the previous leader"))?;

@@ -3,7 +3,8 @@
 //! A *protocol version* is negotiated for each connection. The *feature level* belongs to the cluster: it is
 //! stored in the Raft state, only rises, and decides which commands, rows and formats the masters may write.
 
-use crate::PROTOCOL_VERSION;
+use crate::v1::ErrorCode;
+use crate::{FsError, FsResult, PROTOCOL_VERSION};
 use std::fmt;
 
 /// A set of commands, rows and formats that every master and chunk daemon of a cluster must support.
@@ -25,7 +26,9 @@ impl FeatureLevel {
     pub const V6: Self = Self(6);
     /// Log batches of version 14: dormant sessions.
     pub const V7: Self = Self(7);
-    /// The newest level that this program supports. It supports all earlier ones too.
+    /// The lowest level at which a cluster serves. Its leader migrates a cluster below it.
+    pub const MINIMUM: Self = Self::V7;
+    /// The newest level that this program supports. It opens the data of all earlier ones.
     pub const NEWEST: Self = Self::V7;
 
     /// The level in a message or row, where an absent field (0) means level 1. It may be newer than
@@ -45,6 +48,38 @@ impl FeatureLevel {
     #[must_use]
     pub const fn supported(number: u32) -> Option<Self> {
         if number >= Self::V1.0 && number <= Self::NEWEST.0 { Some(Self(number)) } else { None }
+    }
+
+    /// Checks that a client of this release can work with a cluster at this level.
+    ///
+    /// # Errors
+    /// `ErrorVersion`, with a line that names the remedy.
+    pub fn check_cluster(self) -> FsResult<()> {
+        if self >= Self::MINIMUM {
+            return Ok(());
+        }
+
+        let needed = Self::MINIMUM;
+        let text = format!(
+            "the cluster is at feature level {self}, and this client needs level {needed}: upgrade the masters first"
+        );
+        Err(FsError::new(ErrorCode::ErrorVersion, text))
+    }
+
+    /// Checks that a cluster at this level can serve a client that supports the level `supported`.
+    ///
+    /// # Errors
+    /// `ErrorVersion`, with a line that names the remedy.
+    pub fn check_client(self, supported: Self) -> FsResult<()> {
+        let needed = self.max(Self::MINIMUM);
+        if supported >= needed {
+            return Ok(());
+        }
+
+        let text = format!(
+            "this client supports feature level {supported}, and the cluster needs level {needed}: upgrade it"
+        );
+        Err(FsError::new(ErrorCode::ErrorVersion, text))
     }
 }
 
@@ -109,6 +144,15 @@ mod tests {
             assert_eq!(ours.negotiate(Versions::offered(version, max_version)), chosen);
         }
         assert_eq!(format!("{ours}, {}", Versions::offered(7, 0)), "2 to 4, 7");
+    }
+
+    #[test]
+    fn a_client_and_its_cluster_both_need_the_minimum_level() {
+        let levels = [6, 7, 8].map(FeatureLevel::of);
+        assert_eq!(levels.map(|cluster| cluster.check_cluster().is_ok()), [false, true, true]);
+
+        let admitted = |cluster: FeatureLevel| levels.map(|client| cluster.check_client(client).is_ok());
+        assert_eq!(levels.map(admitted), [[false, true, true], [false, true, true], [false, false, true]]);
     }
 
     #[test]

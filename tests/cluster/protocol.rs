@@ -117,7 +117,13 @@ fn refused(failure: Option<Failure>, wanted: ErrorCode) {
 }
 
 fn hello() -> v1::Hello {
-    v1::Hello { version: PROTOCOL_VERSION, nonce: 1, client: "test".to_owned(), ..v1::Hello::default() }
+    v1::Hello {
+        version: PROTOCOL_VERSION,
+        max_level: dfs_proto::FeatureLevel::NEWEST.get(),
+        nonce: 1,
+        client: "test".to_owned(),
+        ..v1::Hello::default()
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -3,12 +3,12 @@
 
 use super::leader_discovery::LeaderDiscovery;
 use super::requests::named_leader;
-use super::shared::{Shared, history_of};
+use super::shared::Shared;
 use dfs_env::rpc::{self, Tuning};
 use dfs_env::tls::renewal::renew_if_expired;
 use dfs_proto::v1::session_client::SessionClient;
 use dfs_proto::v1::{ClientFrame, ErrorCode, MasterFrame};
-use dfs_proto::{FsError, Versions, limits};
+use dfs_proto::{FeatureLevel, FsError, Versions, limits};
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
@@ -73,6 +73,8 @@ enum End {
     Failed(String),
     /// The master refused the session. `leader`: the address that it redirects to.
     Refused { error: FsError, leader: Option<String> },
+    /// The leader serves at a feature level that this client does not support.
+    LevelTooLow(FsError),
 }
 
 impl fmt::Display for End {
@@ -81,7 +83,7 @@ impl fmt::Display for End {
             Self::Closed => f.write_str("closed"),
             Self::Unreachable(cause) => cause.fmt(f),
             Self::Failed(cause) => f.write_str(cause),
-            Self::Refused { error, .. } => error.fmt(f),
+            Self::Refused { error, .. } | Self::LevelTooLow(error) => error.fmt(f),
         }
     }
 }
@@ -136,6 +138,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
 
         match end {
             End::Closed => return shared.finish(),
+            End::LevelTooLow(error) => return shared.fail_permanently(&error),
             End::Unreachable(cause) => {
                 tracing::debug!(%address, %cause, "no session with this master");
                 discovery.dial_failed(&address, &cause);
@@ -275,7 +278,7 @@ async fn attempt(
         return End::Failed(cause.to_string());
     }
 
-    let history = history_of(&first);
+    let history = first.history.clone();
     if first.welcome.is_some() {
         discovery.learn(&first.masters);
         shared.known_masters.record(&history, &first.masters);
@@ -318,8 +321,10 @@ fn accept(shared: &Arc<Shared>, address: &str, first: MasterFrame) -> Result<(),
         return Err(End::Refused { error: FsError::new(ErrorCode::ErrorVersion, text), leader: None });
     }
 
+    FeatureLevel::of(welcome.level).check_cluster().map_err(End::LevelTooLow)?;
+
     shared
-        .take_welcome(address, welcome, history_of(&first))
+        .take_welcome(address, welcome, first.history.clone())
         .map_err(|error| End::Refused { error, leader: None })?;
     shared.received(first);
     Ok(())

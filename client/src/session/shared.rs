@@ -88,16 +88,6 @@ pub struct Shared {
     waiting: AtomicUsize,
 }
 
-/// The history of the leader that sent a first frame; empty if unknown. A master that supports only feature
-/// level 1 does not name it, but its welcome has the key that the identity is derived from, unless it
-/// squashes root.
-pub(super) fn history_of(first: &MasterFrame) -> String {
-    match first.welcome.as_ref().filter(|welcome| first.history.is_empty() && !welcome.hash_key.is_empty()) {
-        Some(welcome) => history::of_hash_key(&welcome.hash_key),
-        None => first.history.clone(),
-    }
-}
-
 impl Shared {
     /// The state before the first connection. `events` receives the session's events.
     pub fn new(env: Env, config: &ClientConfig, events: mpsc::UnboundedSender<SessionEvent>) -> Self {
@@ -364,7 +354,7 @@ impl Shared {
     /// (`docs/operations/recover.md`), so no legitimate leader is refused.
     pub fn check_history(&self, first: &MasterFrame) -> Result<(), ForeignLeader> {
         let ours = self.state().identity.history.clone();
-        let theirs = history_of(first);
+        let theirs = first.history.clone();
         if !ours.is_empty() && !theirs.is_empty() && ours != theirs {
             return Err(ForeignLeader::OtherHistory { ours, theirs });
         }
@@ -383,7 +373,7 @@ impl Shared {
         let leads = first.welcome.is_some() || !first.history.is_empty();
         let knows_history = !self.state().identity.history.is_empty();
         if leads && !knows_history {
-            self.known_masters.check_leader(address, &history_of(first))
+            self.known_masters.check_leader(address, &first.history)
         } else {
             Ok(())
         }

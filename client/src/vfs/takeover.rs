@@ -99,12 +99,14 @@ impl Client {
     /// caller restores each open file with [`Client::restore_open`].
     ///
     /// # Errors
-    /// The snapshot has no session, or the CA certificate cannot be read.
+    /// The snapshot has no session, its cluster is too old, or the CA certificate cannot be read.
     pub async fn restore(env: Env, config: ClientConfig, saved: takeover::ClientSnapshot) -> FsResult<Self> {
         let env = secured(&config, env)?;
         let session = saved
             .session
             .ok_or_else(|| FsError::new(ErrorCode::ErrorInvalid, "the snapshot has no session"))?;
+        dfs_proto::FeatureLevel::of(session.level).check_cluster()?;
+
         let (session, events) = Session::restore(env.clone(), &config, session);
         let client = Self::assemble(env, config, session, events);
         client.inner.data.restore_errors(saved.write_back_errors);

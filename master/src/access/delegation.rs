@@ -4,7 +4,6 @@
 use super::{AccessControl, identity_rules, internal};
 use crate::state::object_lock;
 use dfs_env::tls::Subject;
-use dfs_proto::FeatureLevel;
 use dfs_proto::v1::{AccessKey, DelegateReply, DelegateRequest, IdentityKeysRow, IdentityRow};
 use tonic::Status;
 
@@ -12,12 +11,6 @@ const CERTIFICATE_LIFETIME_MS: u64 = 3_600_000;
 
 impl AccessControl {
     pub(super) fn key_of(&self, keys: &IdentityKeysRow) -> Result<AccessKey, Status> {
-        // Older chunk daemons refuse a delegated certificate.
-        if !self.master.level().is_ok_and(|level| level >= FeatureLevel::V5) {
-            return Err(Status::failed_precondition(
-                "access keys need feature level 5: run `dfs cluster upgrade`",
-            ));
-        }
         let seed = &self.authorities()?.row.seeds[0];
         Ok(AccessKey::derive_salted(&self.master.key, seed, keys.identity, keys.salt))
     }
@@ -34,7 +27,7 @@ impl AccessControl {
 
     /// Records that a gateway depends on an identity, so that a console can warn before its revocation.
     pub async fn note_gateway(&self, identity: u64) -> Result<(), Status> {
-        if self.require_sharing().is_err() || self.keys_row(identity)?.runs_gateway {
+        if self.keys_row(identity)?.runs_gateway {
             return Ok(());
         }
         self.change_sharing(|_, _, sharing| {

@@ -6,9 +6,9 @@ use crate::chunks::nodes::millis;
 use crate::leader::context::MasterContext;
 use crate::state;
 use dfs_env::tls::{Subject, expired};
+use dfs_proto::InodeNo;
 use dfs_proto::access::{check_name, id_of_key};
 use dfs_proto::v1::{self, Certificates, IdentityRow, Kind, Role};
-use dfs_proto::{FeatureLevel, InodeNo};
 use tonic::Status;
 
 /// The identity behind a valid certificate. Only the state of a master that `leads` is known to be complete.
@@ -55,9 +55,8 @@ impl AccessControl {
 
     /// Adds the row of a self-registering identity, so that it can be listed and revoked.
     pub async fn register(&self, subject: &Subject) -> Result<(), Status> {
-        let has_rows = || self.master.level().is_ok_and(|level| level >= FeatureLevel::V3);
         let registers_itself = subject.self_registering && subject.role != Role::Master;
-        if !registers_itself || self.identity(subject.id)?.is_some() || !has_rows() {
+        if !registers_itself || self.identity(subject.id)?.is_some() {
             return Ok(());
         }
         self.change(|_, changed| {

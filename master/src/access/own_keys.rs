@@ -4,20 +4,12 @@
 use super::mount_rules::{self, MountError};
 use super::{AccessControl, internal};
 use crate::state::access::sharing;
-use crate::state::{audit, feature_level};
-use dfs_proto::FeatureLevel;
+use crate::state::audit;
 use dfs_proto::access::id_of_key;
 use dfs_proto::v1::{self, AccessKey, Certificates, IdentityKeysRow, IdentityRow};
 use tonic::Status;
 
 impl AccessControl {
-    /// Below level 7 it fails as a leader of an earlier release does.
-    pub fn require_sharing(&self) -> Result<(), Status> {
-        let level = self.master.level().map_err(|error| Status::unavailable(error.message))?;
-        feature_level::require(level, FeatureLevel::V7, "this")
-            .map_err(|error| Status::unimplemented(error.message))
-    }
-
     pub(super) fn keys_row(&self, identity: u64) -> Result<IdentityKeysRow, Status> {
         sharing::keys_of(&*self.namespace.kv(), identity).map_err(internal)
     }
@@ -61,7 +53,7 @@ impl AccessControl {
             key: with_secret.then(|| self.key_of(&keys)).transpose()?,
             replaced_ms: keys.replaced_ms,
             mounts: self.active_mounts(&keys)?,
-            is_replaceable: self.require_sharing().is_ok(),
+            is_replaceable: true,
             mount_refusal: refusal.map(|error| error.to_string()).unwrap_or_default(),
         })
     }

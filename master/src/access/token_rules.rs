@@ -1,6 +1,6 @@
 //! The decisions about join tokens, without I/O: their lifetime, their uses, and how many are kept.
 //!
-//! A token has one row for each use and role. A leader of 0.2.0 finds only the first, so it allows no more.
+//! A token has one row for each use and role.
 
 use dfs_proto::access::digest;
 use dfs_proto::v1::{AccessRow, CreateJoinTokenRequest, IdentityRow, JoinRequest, JoinTokenRow, Role};

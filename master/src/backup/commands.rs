@@ -5,6 +5,7 @@
 //! every acknowledged change. So any machine with the key can take a backup. For an encrypted cluster it also
 //! needs the wrapping key, to verify the file.
 
+use super::draft::{Draft, failed};
 use super::in_bucket::BackupStore;
 use super::quorum_recovery;
 use super::restore::original::Original;
@@ -23,9 +24,7 @@ use dfs_proto::v1::{
     BucketLocation, ForgetNewerRequest, NodeRow, ReleaseBackupRequest,
 };
 use std::collections::BTreeSet;
-use std::fs;
-use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 use tokio::time::timeout;
 use tonic::Streaming;
@@ -33,10 +32,6 @@ use tonic::Streaming;
 /// How long a failed backup tries to release its hold, which may need an election, and the pause in between.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 const RELEASE_RETRY: Duration = Duration::from_millis(500);
-
-fn failed(text: impl std::fmt::Display) -> StartError {
-    StartError::Failed(text.to_string().replace('\n', " "))
-}
 
 /// Writes a backup of the running cluster's state to a new file, and returns a summary line. The file is
 /// either complete, verified and durable, or absent. The cluster keeps the backup's chunks for the default
@@ -51,7 +46,7 @@ pub async fn backup(env: &Env, config: &Config, out: &Path) -> Result<String, St
 /// As [`backup`]; with `keep`, the cluster keeps the backup's chunks for so long.
 ///
 /// # Errors
-/// As [`backup`]; `Failed` also when the cluster's feature level is too low for `keep`.
+/// As [`backup`].
 pub async fn backup_and_keep(
     env: &Env,
     config: &Config,
@@ -150,88 +145,6 @@ async fn next_part(
         Ok(Ok(part)) => Ok(part),
         Ok(Err(status)) => Err(failed(format!("{address}: {}", status.message()))),
         Err(_) => Err(failed(format!("{address}: no data received for {bound:?}"))),
-    }
-}
-
-/// A backup that is being written. Dropping it unfinished removes the file.
-struct Draft {
-    file: fs::File,
-    path: PathBuf,
-}
-
-impl Draft {
-    /// Creates a uniquely named file beside `out`, since another process may be writing a backup of the same
-    /// name.
-    fn new(env: &Env, out: &Path) -> Result<Self, StartError> {
-        let mut path = out.as_os_str().to_owned();
-        path.push(format!(".{:016x}.part", env.random()));
-        let path = PathBuf::from(path);
-        // The file reveals every name in the file system.
-        let mut options = fs::OpenOptions::new();
-        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-        let file = options.read(true).write(true).create_new(true).open(&path);
-        let file = file.map_err(|error| failed(format!("{}: {error}", path.display())))?;
-        Ok(Self { file, path })
-    }
-
-    async fn add(&self, env: &Env, data: &bytes::Bytes) -> Result<(), StartError> {
-        let wrong = |error: io::Error| failed(format!("{}: {error}", self.path.display()));
-        let mut file = self.file.try_clone().map_err(wrong)?;
-        let data = data.clone();
-        env.blocking(move || file.write_all(&data)).await.map_err(wrong)
-    }
-
-    /// Syncs and verifies the file, and gives it its final name. Returns the index of the last log entry that
-    /// it covers.
-    async fn finish(
-        self,
-        env: &Env,
-        out: &Path,
-        cluster: String,
-        keys: Vec<WrappingKey>,
-    ) -> Result<u64, StartError> {
-        let wrong = |error: io::Error| failed(format!("{}: {error}", self.path.display()));
-        let file = self.file.try_clone().map_err(wrong)?;
-        let path = self.path.clone();
-        let (out, dir) = (out.to_owned(), directory(out));
-        let finish = move || {
-            file.sync_all()?;
-            let summary = Source { keys, ..Source::at(&path) }.check()?;
-            let found = &summary.header.cluster;
-            if *found != cluster {
-                return Err(io::Error::other(format!("it belongs to cluster {found}, not to {cluster}")));
-            }
-
-            // A hard link does not overwrite a file that was created meanwhile.
-            let named = fs::hard_link(&path, &out);
-            named.map_err(|error| {
-                io::Error::other(format!("cannot be renamed to {}: {error}", out.display()))
-            })?;
-
-            // A failed backup loses its hold, so its file must not stay.
-            let synced = fs::remove_file(&path).and_then(|()| fs::File::open(dir)?.sync_all());
-            synced.inspect_err(|_| drop(fs::remove_file(&out)))?;
-            Ok(summary.index())
-        };
-        env.blocking(finish).await.map_err(wrong)
-    }
-}
-
-impl Drop for Draft {
-    fn drop(&mut self) {
-        match fs::remove_file(&self.path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                tracing::warn!(file = %self.path.display(), %error, "cannot remove an unfinished backup");
-            }
-            _ => {}
-        }
-    }
-}
-
-fn directory(path: &Path) -> PathBuf {
-    match path.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => parent.to_owned(),
-        _ => PathBuf::from("."),
     }
 }
 
@@ -396,33 +309,4 @@ async fn call_leader<R: Request>(
         }
         error => failed(error),
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn backups_to_one_name_at_a_time_are_written_apart() {
-        let env = Env::real();
-        let dir = tempfile::tempdir().unwrap();
-        let out = dir.path().join("backup");
-        let (Ok(first), Ok(second)) = (Draft::new(&env, &out), Draft::new(&env, &out)) else {
-            panic!("no draft");
-        };
-
-        for (draft, data) in [(&first, "one"), (&second, "two"), (&first, "three"), (&second, "four")] {
-            draft.add(&env, &bytes::Bytes::from_static(data.as_bytes())).await.map_err(drop).unwrap();
-        }
-        assert_eq!(fs::read(&first.path).unwrap(), b"onethree");
-        assert_eq!(fs::read(&second.path).unwrap(), b"twofour");
-        drop(first);
-        assert_eq!(
-            fs::read(&second.path).unwrap(),
-            b"twofour",
-            "of another one that was given up nothing is left"
-        );
-        drop(second);
-        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
-    }
 }

@@ -1,6 +1,6 @@
 //! The leader's export of a backup file, encrypted if the cluster is.
 
-use super::file::{Backup, Formats};
+use super::file::Backup;
 use crate::encryption::backup::Encoder;
 use crate::encryption::{WrappingKey, random_key};
 use crate::leader::context::MasterContext;
@@ -26,17 +26,13 @@ fn failed(error: std::io::Error) -> Status {
 
 impl Export {
     /// `fallback`: the key to use if the cluster is not encrypted.
-    pub async fn begin(
-        master: &MasterContext,
-        fallback: Option<WrappingKey>,
-        formats: Formats,
-    ) -> Result<Self, Status> {
+    pub async fn begin(master: &MasterContext, fallback: Option<WrappingKey>) -> Result<Self, Status> {
         master.confirm().await.map_err(|_| Status::unavailable("this master is no longer the leader"))?;
         let env = master.env.clone();
         let node = Arc::clone(&master.node);
         let wrapping_key = || master.keys.wrapping_key(&*master.node.kv());
         let key = wrapping_key()?;
-        let backup = env.blocking(move || Backup::begin(node.replica(), formats)).await.map_err(failed)?;
+        let backup = env.blocking(move || Backup::begin(node.replica())).await.map_err(failed)?;
 
         // One key must open both the file and the keyring in it.
         if wrapping_key()?.map(|key| key.fingerprint()) != key.as_ref().map(WrappingKey::fingerprint) {

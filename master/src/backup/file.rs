@@ -11,14 +11,6 @@ use std::io;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// The formats that the reader of a backup knows.
-#[derive(Clone, Copy)]
-pub enum Formats {
-    /// As releases up to 0.2.0.
-    Uncompressed,
-    All,
-}
-
 /// A backup that is being taken, piece by piece.
 pub struct Backup {
     shared: Arc<ReplicaState>,
@@ -33,12 +25,8 @@ impl Backup {
     ///
     /// # Errors
     /// When the state store cannot be read.
-    pub fn begin(shared: &Arc<ReplicaState>, formats: Formats) -> io::Result<Self> {
-        let level = match formats {
-            Formats::Uncompressed => FeatureLevel::V1,
-            Formats::All => FeatureLevel::of(state::cluster_row(&*shared.store)?.unwrap_or_default().format),
-        };
-
+    pub fn begin(shared: &Arc<ReplicaState>) -> io::Result<Self> {
+        let level = FeatureLevel::of(state::cluster_row(&*shared.store)?.unwrap_or_default().format);
         let (export, header) = shared.export_with_header()?;
         let writer = CheckpointWriter::at_level(Draft::Memory(Vec::new()), &header, level)?;
         Ok(Self { shared: Arc::clone(shared), export, writer: Some(writer), logged: Instant::now() })

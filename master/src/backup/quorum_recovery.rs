@@ -12,7 +12,7 @@
 //! daemons and other masters a later group. A crash at any point leaves a directory that no master uses and
 //! that a repeated recovery resumes.
 
-use super::file::{Backup, Formats};
+use super::file::Backup;
 use super::restore::original::Original;
 use super::restore::{Restore, Restored};
 use super::source::Source;
@@ -151,7 +151,7 @@ async fn write_recovery(env: &Env, restore: &Restore, config: &Config) -> Result
 fn write(shared: &Arc<ReplicaState>, path: &Path) -> io::Result<()> {
     let draft = path.with_extension("tmp");
     let mut file = fs::File::create(&draft)?;
-    let mut backup = Backup::begin(shared, Formats::All)?;
+    let mut backup = Backup::begin(shared)?;
     while let Some(bytes) = backup.piece()? {
         file.write_all(&bytes)?;
     }

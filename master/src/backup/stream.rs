@@ -3,10 +3,8 @@
 
 use super::chunk_holds;
 use super::export::Export;
-use super::file::Formats;
 use super::state::Backups;
 use dfs_proto::limits::BACKUP_PROGRESS_MS;
-use dfs_proto::storage::backups::COMPRESSION_HEADER;
 use dfs_proto::token::ClusterKey;
 use dfs_proto::v1::{BackupHold, BackupPart};
 use std::sync::Arc;
@@ -15,7 +13,6 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
-use tonic::metadata::MetadataMap;
 
 /// The MAC context of a part's signature.
 pub const PART: &str = "backup part";
@@ -31,21 +28,19 @@ pub fn part_bytes(call_ms: u64, offset: u64, last: bool, data: &[u8]) -> Vec<u8>
     bytes
 }
 
-/// Begins a backup whose chunks are kept for `keep_s` seconds. One runs at a time. `headers`: the request's.
+/// Begins a backup whose chunks are kept for `keep_s` seconds. One runs at a time.
 pub fn start(
     backups: Arc<Backups>,
     call_ms: u64,
     keep_s: u64,
-    headers: &MetadataMap,
 ) -> Result<ReceiverStream<Result<BackupPart, Status>>, Status> {
-    let formats = if headers.contains_key(COMPRESSION_HEADER) { Formats::All } else { Formats::Uncompressed };
     let exclusive = Arc::clone(&backups.permit).try_acquire_owned();
     let exclusive = exclusive.map_err(|_| Status::resource_exhausted("another backup is being taken"))?;
     let (parts, outgoing) = mpsc::channel(1);
     // In a separate task, so that a caller that disconnects does not leak a hold.
     tokio::spawn(async move {
         match chunk_holds::begin(&backups, keep_s).await {
-            Ok(hold) => run(&backups, call_ms, hold, formats, &parts).await,
+            Ok(hold) => run(&backups, call_ms, hold, &parts).await,
             Err(status) => drop(parts.try_send(Err(status))),
         }
         drop(exclusive);
@@ -59,12 +54,11 @@ async fn run(
     backups: &Arc<Backups>,
     call_ms: u64,
     hold: Option<BackupHold>,
-    formats: Formats,
     parts: &mpsc::Sender<Result<BackupPart, Status>>,
 ) {
     let mut ended = backups.leader.ended();
     let result = tokio::select! {
-        result = send(backups, call_ms, hold, formats, parts) => result,
+        result = send(backups, call_ms, hold, parts) => result,
         _ = ended.wait_for(|ended| *ended) => Err(Status::unavailable("this master is no longer the leader")),
     };
     match result {
@@ -85,10 +79,9 @@ async fn send(
     backups: &Arc<Backups>,
     call_ms: u64,
     hold: Option<BackupHold>,
-    formats: Formats,
     parts: &mpsc::Sender<Result<BackupPart, Status>>,
 ) -> Result<u64, Status> {
-    let mut export = Export::begin(&backups.leader.master, None, formats).await?;
+    let mut export = Export::begin(&backups.leader.master, None).await?;
     let mut offset = 0;
     loop {
         let (data, last) = export.next().await?;

@@ -13,7 +13,7 @@ use dfs_proto::storage::locator;
 use dfs_proto::token::Rights;
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::{self, ChunkAccess, FsStats};
-use dfs_proto::{ChunkId, FeatureLevel, NodeId, SessionId};
+use dfs_proto::{ChunkId, SessionId};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -55,12 +55,9 @@ fn ranges_of(slices: &[v1::Slice]) -> BTreeMap<u64, Vec<Range<u64>>> {
 }
 
 impl ChunkManager {
-    /// The nonce of a new chunk, by which disk caches tell it from an earlier one with its id. It is 0 below
-    /// level 7, where an older master would not store it.
+    /// The nonce of a new chunk, by which disk caches tell it from an earlier one with its id.
     pub fn new_nonce(&self) -> u64 {
-        let master = &self.leader.master;
-        let is_stored = master.level().is_ok_and(|level| level >= FeatureLevel::V7);
-        if is_stored { master.env.random().max(1) } else { 0 }
+        self.leader.master.env.random().max(1)
     }
 
     /// Adds the fields that the state machine leaves empty.
@@ -119,7 +116,7 @@ impl ChunkManager {
             }
 
             if append {
-                self.bind_token(access);
+                Self::bind_token(access);
             }
             if let Some(key) = &mut access.key {
                 self.complete_key(key, append);
@@ -141,12 +138,10 @@ impl ChunkManager {
         }
     }
 
-    /// Lists a new chunk's daemons in its token, unless one of them is too old to read such a token.
-    fn bind_token(&self, access: &mut ChunkAccess) {
+    /// Lists a new chunk's daemons in its token.
+    fn bind_token(access: &mut ChunkAccess) {
         let nodes: Vec<u64> = access.replicas.iter().map(|replica| replica.node).collect();
-        if nodes.iter().all(|node| self.nodes.supports(NodeId(*node), FeatureLevel::V7)) {
-            access.token = placed_token::wrap(std::mem::take(&mut access.token), &nodes);
-        }
+        access.token = placed_token::wrap(std::mem::take(&mut access.token), &nodes);
     }
 
     /// Lists the daemons that serve a chunk with a form, and adds its locator to the tokens.

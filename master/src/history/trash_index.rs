@@ -5,7 +5,6 @@ use crate::leader::LeaderResult;
 use crate::leader::job::{PeriodicJob, Progress, Total};
 use crate::namespace::state::Namespace;
 use crate::state::history::trash::index;
-use dfs_proto::FeatureLevel;
 use dfs_proto::v1::{self, tree_step};
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,8 +25,7 @@ impl PeriodicJob for TrashIndexer {
     async fn pass(&mut self) -> LeaderResult {
         loop {
             let cluster = self.0.leader.master.cluster()?;
-            let has_index = FeatureLevel::of(cluster.format) >= FeatureLevel::V7;
-            if !has_index || !cluster.tree.as_ref().is_some_and(index::is_behind) {
+            if !cluster.tree.as_ref().is_some_and(index::is_behind) {
                 return Ok(());
             }
 

@@ -5,7 +5,6 @@ use crate::leader::LeaderResult;
 use crate::leader::job::{PeriodicJob, Progress, Total};
 use crate::namespace::state::Namespace;
 use crate::state::{handovers, placement};
-use dfs_proto::FeatureLevel;
 use dfs_proto::tree::HANDOVER_SECONDS;
 use dfs_proto::v1::{self, tree_step};
 use std::sync::Arc;
@@ -32,8 +31,7 @@ impl PeriodicJob for VersionUpkeep {
         let namespace = &*self.0;
         loop {
             let cluster = namespace.leader.master.cluster()?;
-            let has_places = FeatureLevel::of(cluster.format) >= FeatureLevel::V7;
-            let Some(tree) = cluster.tree.filter(|_| has_places) else { return Ok(()) };
+            let Some(tree) = cluster.tree else { return Ok(()) };
 
             let time = namespace.leader.master.clock.reading();
             let expire = v1::ExpireHandovers {

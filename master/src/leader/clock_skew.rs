@@ -5,10 +5,9 @@
 
 use super::context::MasterContext;
 use dfs_env::Clock;
-use dfs_proto::FeatureLevel;
 use dfs_proto::limits::CLOCK_WARNING_MS;
 use dfs_proto::posix::time::skew_warning;
-use dfs_proto::v1::{MasterStatus, NodeStatus, SessionStatus, Timestamp};
+use dfs_proto::v1::{MasterStatus, NodeStatus, SessionStatus};
 use std::time::Duration;
 
 /// The most clients that get a warning each; the others are counted.
@@ -31,10 +30,9 @@ pub fn outruns_certificates(offset_ms: Option<i64>, lifetime: Duration) -> bool 
     offset_ms.is_some_and(|offset| Duration::from_millis(offset.max(0).cast_unsigned()) > lifetime / 2)
 }
 
-/// The warnings about the leader's own clock, and about a state whose time is in the future.
+/// The warnings about the leader's own clock.
 pub fn own_warnings(master: &MasterContext) -> Vec<String> {
     let mut lines = Vec::new();
-    let cluster = master.cluster().unwrap_or_default();
     let now_ms = master.clock.system_ms();
 
     let machine_ms = master.clock.machine_ms();
@@ -45,15 +43,6 @@ pub fn own_warnings(master: &MasterContext) -> Vec<String> {
              synchronise the clocks",
             master.address,
             machine_ms.abs_diff(now_ms) / 1000
-        ));
-    }
-
-    let ahead_ms = cluster.now.map_or(0, Timestamp::millis).saturating_sub(now_ms);
-    if ahead_ms > CLOCK_WARNING_MS && FeatureLevel::of(cluster.format) < FeatureLevel::V7 {
-        lines.push(format!(
-            "file times stand still {} s in the future, because a clock was wrong: \
-             `dfs cluster upgrade` sets the time back",
-            ahead_ms / 1000
         ));
     }
     lines

@@ -41,6 +41,8 @@ pub struct MasterContext {
     pub keys: KeyStore,
     /// The result of the last check of the key files.
     pub key_warnings: watch::Sender<Vec<String>>,
+    /// What a migration is doing or waiting for, while this master leads one.
+    pub migration: watch::Sender<Option<String>>,
     /// None: authentication is off.
     pub authority: Option<MasterAuthority>,
     pub cluster_id: String,
@@ -122,6 +124,7 @@ impl MasterContext {
             key,
             keys,
             key_warnings: watch::Sender::default(),
+            migration: watch::Sender::default(),
             authority,
             cluster_id,
             address,
@@ -136,14 +139,11 @@ impl MasterContext {
         self.settings.authentication == Authentication::Required
     }
 
-    /// The key for access tokens of version 2. None: authentication is off, or a chunk daemon may be too old
-    /// for them.
+    /// The key for access tokens of version 2. None: authentication is off.
     pub fn token_key(&self) -> Option<ClusterKey> {
         let authority = self.authority.as_ref()?;
-        let is_understood =
-            self.requires_authentication() || self.level().is_ok_and(|level| level >= FeatureLevel::V3);
         // Every daemon has the oldest key.
-        is_understood.then(|| authority.current().token_keys[0].clone())
+        Some(authority.current().token_keys[0].clone())
     }
 
     /// Uses the certificate authorities of the applied state.
@@ -175,7 +175,7 @@ impl MasterContext {
         row.map(Option::unwrap_or_default).map_err(|error| store_failed("reading the cluster's row", &error))
     }
 
-    /// The state of snapshots, trash and usage counters; the default below level 4, or if it cannot be read.
+    /// The state of snapshots, trash and usage counters; the default if it cannot be read.
     pub fn tree(&self) -> v1::TreeState {
         self.cluster().ok().and_then(|cluster| cluster.tree).unwrap_or_default()
     }
@@ -183,6 +183,12 @@ impl MasterContext {
     /// The feature level of the applied state.
     pub fn level(&self) -> FsResult<FeatureLevel> {
         self.cluster().map(|cluster| FeatureLevel::of(cluster.format))
+    }
+
+    /// Whether the state is of a level at which no cluster serves. A new cluster has no state yet.
+    pub fn needs_migration(&self) -> FsResult<bool> {
+        let format = self.cluster()?.format;
+        Ok(format != 0 && FeatureLevel::of(format) < FeatureLevel::MINIMUM)
     }
 
     /// Begins the shutdown: streams end, and no new peer is served.

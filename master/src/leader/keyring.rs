@@ -7,10 +7,10 @@ use crate::encryption::{Fingerprint, KeyError, KeyStore, WrappingKey, random_key
 use crate::raft::Node;
 use crate::state::keyring;
 use dfs_env::rpc::{self, Tuning};
+use dfs_proto::FsError;
 use dfs_proto::limits::PROOF_MS;
 use dfs_proto::v1::admin_client::AdminClient;
 use dfs_proto::v1::{self, CheckWrappingKeyRequest, ErrorCode, KeyringRow, Timestamp, WrappedKey, system};
-use dfs_proto::{FeatureLevel, FsError};
 use std::time::Duration;
 use tonic::Status;
 
@@ -57,9 +57,8 @@ pub async fn check_at_start(keys: &KeyStore, node: &Node) -> Result<(), KeyError
     }
 }
 
-/// Unwraps the data keys before the leader serves, or creates the first one for a new cluster with
-/// `encrypt = true`.
-pub async fn begin_term(master: &MasterContext, cluster: &v1::ClusterRow) -> LeaderResult {
+/// Unwraps the data keys before the leader serves.
+pub async fn begin_term(master: &MasterContext) -> LeaderResult {
     let keys = &master.keys;
     let kv = master.node.kv();
     if keys.unlock(&*kv).is_err()
@@ -68,12 +67,16 @@ pub async fn begin_term(master: &MasterContext, cluster: &v1::ClusterRow) -> Lea
         keys.fail(error.clone());
         return Err(FsError::from(error).into());
     }
+    Ok(())
+}
 
-    if !keys.config.encrypt || cluster.data_key != 0 {
+/// Creates the first data key of a new cluster with `encrypt = true`.
+pub async fn encrypt_if_new(master: &MasterContext, cluster: &v1::ClusterRow) -> LeaderResult {
+    if !master.keys.config.encrypt || cluster.data_key != 0 {
         return Ok(());
     }
 
-    if cluster.next_chunk > 1 || FeatureLevel::of(cluster.format) < FeatureLevel::V3 {
+    if cluster.next_chunk > 1 {
         tracing::warn!(
             "encrypt = true applies to new clusters only, and this one is not encrypted: run `dfs keys \
              enable`"

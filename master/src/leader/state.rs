@@ -7,7 +7,7 @@ use super::{LeaderResult, store_failed};
 use crate::state;
 use bytes::Bytes;
 use dfs_proto::v1::{self, ErrorCode, system};
-use dfs_proto::{FeatureLevel, FsError, history};
+use dfs_proto::{FsError, history};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -92,8 +92,8 @@ pub async fn load_or_init_cluster(master: &MasterContext) -> LeaderResult<v1::Cl
         chunk_size: master.settings.chunk_size,
         root_uid: master.settings.root_owner.0,
         root_gid: master.settings.root_owner.1,
-        trash_s: if level >= FeatureLevel::V4 { master.settings.trash.as_secs() } else { 0 },
-        level: if level == FeatureLevel::V1 { 0 } else { level.get() },
+        trash_s: master.settings.trash.as_secs(),
+        level: level.get(),
     };
     master
         .system(system::Op::Init(init))

@@ -1,16 +1,17 @@
-//! Rolling upgrades: the leader learns which feature level each master and chunk daemon supports, and raises
-//! the cluster's level when all support the newest.
+//! Rolling upgrades: the leader learns which feature level each master, chunk daemon and client supports, and
+//! raises the cluster's level when all support the newest.
 
 use super::context::MasterContext;
 use super::job::{BackgroundJob, Progress, record_error};
 use super::state::LeaderState;
 use super::{clock_skew, redirect_to_leader};
 use crate::raft::Member;
-use crate::storage::state_store::StateEngine;
 use crate::time::vote::Server;
 use dfs_env::rpc::{self, Tuning};
 use dfs_proto::v1::admin_client::AdminClient;
-use dfs_proto::v1::{self, DescribeReply, DescribeRequest, MasterStatus, NodeStatus, UpgradeReply, system};
+use dfs_proto::v1::{
+    self, DescribeReply, DescribeRequest, MasterStatus, NodeStatus, SessionStatus, UpgradeReply, system,
+};
 use dfs_proto::{FeatureLevel, FsError, limits};
 use futures::future::join_all;
 use parking_lot::{Mutex, MutexGuard};
@@ -18,7 +19,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::metadata::MetadataValue;
-use tonic::{Code, Response, Status};
+use tonic::{Response, Status};
 
 /// The response header of `Describe` for each warning about a key file.
 const KEY_WARNING_HEADER: &str = "dfs-key-warning-bin";
@@ -38,7 +39,6 @@ const FIRST_PAUSE: Duration = Duration::from_millis(200);
 struct Description {
     /// Empty if unknown.
     host: String,
-    /// Empty from a release that has only sled.
     state_engine: String,
     max_level: FeatureLevel,
     clock_offset_ms: Option<i64>,
@@ -100,7 +100,6 @@ impl Upgrades {
     /// A master's state engine in the last survey; empty if it did not answer.
     pub fn engine_of(&self, id: u64) -> String {
         match self.survey().get(&id) {
-            Some(Ok(master)) if master.state_engine.is_empty() => StateEngine::Sled.name().to_owned(),
             Some(Ok(master)) => master.state_engine.clone(),
             Some(Err(_)) | None => String::new(),
         }
@@ -175,15 +174,6 @@ async fn ask(master: &MasterContext, address: &str) -> Result<Description, Surve
                     differing_settings,
                 })
             }
-            Err(status) if status.code() == Code::Unimplemented => Ok(Description {
-                host: String::new(),
-                state_engine: String::new(),
-                max_level: FeatureLevel::V1,
-                clock_offset_ms: None,
-                cluster_time_ms: None,
-                key_warnings: Vec::new(),
-                differing_settings: Vec::new(),
-            }),
             Err(status) => Err(SurveyError::Call(status)),
         }
     };
@@ -254,8 +244,7 @@ impl BackgroundJob for LevelSurvey {
 /// The level that a new cluster starts at: the newest that the settings allow and all its masters support.
 pub async fn initial_level(master: &MasterContext) -> FeatureLevel {
     let wanted = master.settings.initial_level;
-    if master.keys.config.encrypt {
-        // A lower level would store plain data, and a master that is too old refuses this setting anyway.
+    if wanted == FeatureLevel::MINIMUM {
         return wanted;
     }
 
@@ -268,10 +257,9 @@ pub async fn initial_level(master: &MasterContext) -> FeatureLevel {
         found = survey(master).await;
     }
 
-    // A master that is too old to authenticate could never join.
-    let oldest = if master.requires_authentication() { FeatureLevel::V3 } else { FeatureLevel::V1 };
-    let levels = found.values().map(|answer| answer.as_ref().map_or(oldest, |of| of.max_level));
-    let level = levels.fold(wanted, Ord::min);
+    let levels =
+        found.values().map(|answer| answer.as_ref().map_or(FeatureLevel::MINIMUM, |of| of.max_level));
+    let level = levels.fold(wanted, Ord::min).max(FeatureLevel::MINIMUM);
     if level < wanted {
         let cause = master_blockers(&master.node.status().members, &found, wanted).join("; ");
         tracing::warn!(%level, cause, "the new cluster starts below the newest feature level");
@@ -292,28 +280,45 @@ fn master_blockers(members: &[Member], survey: &Survey, target: FeatureLevel) ->
     members.iter().filter_map(blocker).collect()
 }
 
-/// One line for each master and registered chunk daemon that prevents an upgrade to the newest level, by the
-/// last survey.
-pub fn blockers(leader: &LeaderState, daemons: impl FnOnce() -> Vec<NodeStatus>) -> Vec<String> {
-    let survey = leader.upgrades.survey().clone();
-    blockers_by(leader, &survey, daemons)
+/// Asks all masters now. Returns one line for each that may not support a level.
+pub async fn ask_masters_for(master: &MasterContext, target: FeatureLevel) -> Vec<String> {
+    let found = survey(master).await;
+    master_blockers(&master.node.status().members, &found, target)
 }
 
-fn blockers_by(
-    leader: &LeaderState,
-    survey: &Survey,
-    daemons: impl FnOnce() -> Vec<NodeStatus>,
-) -> Vec<String> {
-    let target = FeatureLevel::NEWEST;
-    let mut lines = master_blockers(&leader.master.node.status().members, survey, target);
-    for node in daemons() {
-        let why = match node.max_level {
-            0 => "cannot be asked (it is not attached)".to_owned(),
-            level if level < target.get() => format!("supports only level {level}"),
-            _ => continue,
+/// The registered chunk daemons, and the live and dormant sessions.
+pub struct Peers {
+    pub daemons: Vec<NodeStatus>,
+    pub clients: Vec<SessionStatus>,
+}
+
+impl Peers {
+    /// One line for each that may not support a level.
+    fn blockers(&self, target: FeatureLevel) -> Vec<String> {
+        let blocker = |name: String, supported: u32| match supported {
+            0 => Some(format!("{name} cannot be asked (it is not attached)")),
+            level if level < target.get() => Some(format!("{name} supports only level {level}")),
+            _ => None,
         };
-        lines.push(format!("chunk daemon {:016x} at {} {why}", node.node, node.address));
+
+        let daemons = self.daemons.iter().filter_map(|node| {
+            blocker(format!("chunk daemon {:016x} at {}", node.node, node.address), node.max_level)
+        });
+        let clients = self.clients.iter().filter_map(|client| {
+            blocker(
+                format!("session {} of {} on {}", client.session, client.client, client.host),
+                client.max_level,
+            )
+        });
+        daemons.chain(clients).collect()
     }
+}
+
+/// One line for each program that prevents an upgrade to the newest level, by the last survey.
+pub fn blockers(leader: &LeaderState, peers: &Peers) -> Vec<String> {
+    let members = leader.master.node.status().members;
+    let mut lines = master_blockers(&members, &leader.upgrades.survey(), FeatureLevel::NEWEST);
+    lines.extend(peers.blockers(FeatureLevel::NEWEST));
     lines
 }
 
@@ -323,10 +328,7 @@ fn internal(error: FsError) -> Status {
 }
 
 /// Raises the level to the newest; see admin.proto.
-pub async fn raise(
-    leader: &LeaderState,
-    daemons: impl FnOnce() -> Vec<NodeStatus>,
-) -> Result<UpgradeReply, Status> {
+pub async fn raise(leader: &LeaderState, peers: impl FnOnce() -> Peers) -> Result<UpgradeReply, Status> {
     let master = &leader.master;
     let _changing = leader.upgrades.changing.lock().await;
     master.confirm().await.map_err(|_| redirect_to_leader())?;
@@ -334,11 +336,12 @@ pub async fn raise(
     let previous = master.level().map_err(internal)?;
     let target = FeatureLevel::NEWEST;
     if previous < target {
-        let blockers = blockers_by(leader, &survey(master).await, daemons);
+        let mut blockers = ask_masters_for(master, target).await;
+        blockers.extend(peers().blockers(target));
         if !blockers.is_empty() {
             return Err(Status::failed_precondition(format!(
-                "cannot raise the feature level to {target}: {}; upgrade and start them, or remove them \
-                 from the cluster",
+                "cannot raise the feature level to {target}: {}; upgrade and start them, or else remove the \
+                 servers and evict the clients",
                 blockers.join("; ")
             )));
         }
@@ -355,8 +358,7 @@ pub async fn raise(
 /// probe that follows, which such a master cannot answer either.
 pub async fn check_new_master(master: &MasterContext, address: &str) -> Result<(), Status> {
     let level = master.level().map_err(internal)?;
-    if level > FeatureLevel::V1
-        && let Ok(Description { max_level, .. }) = ask(master, address).await
+    if let Ok(Description { max_level, .. }) = ask(master, address).await
         && max_level < level
     {
         return Err(Status::failed_precondition(format!(
@@ -365,4 +367,33 @@ pub async fn check_new_master(master: &MasterContext, address: &str) -> Result<(
         )));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn old_and_absent_daemons_and_clients_prevent_the_next_level() {
+        let daemon =
+            |max_level| NodeStatus { node: 1, address: "a:1".to_owned(), max_level, ..Default::default() };
+        let client = |max_level| SessionStatus {
+            session: 5,
+            client: "dfs-mount".to_owned(),
+            host: "b".to_owned(),
+            max_level,
+            ..Default::default()
+        };
+        let peers = Peers { daemons: [0, 7, 8].map(daemon).into(), clients: [0, 7, 8].map(client).into() };
+
+        assert_eq!(
+            peers.blockers(FeatureLevel::of(8)),
+            [
+                "chunk daemon 0000000000000001 at a:1 cannot be asked (it is not attached)",
+                "chunk daemon 0000000000000001 at a:1 supports only level 7",
+                "session 5 of dfs-mount on b cannot be asked (it is not attached)",
+                "session 5 of dfs-mount on b supports only level 7",
+            ]
+        );
+    }
 }

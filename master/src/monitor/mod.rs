@@ -14,7 +14,6 @@ use crate::leader::context::MasterContext;
 use crate::leader::job::JobSet;
 use crate::namespace::state::Namespace;
 use crate::state::audit::read;
-use dfs_proto::FeatureLevel;
 use dfs_proto::v1::{self, Directives, audit_step, system};
 use std::io;
 use std::sync::Arc;
@@ -62,7 +61,7 @@ impl Monitor {
 
     /// Whether the audit log gets new records.
     pub fn is_recording(&self) -> bool {
-        self.master.settings.audit.enabled && self.master.level().is_ok_and(|level| level >= FeatureLevel::V5)
+        self.master.settings.audit.enabled
     }
 
     /// Updates what the request path reads from memory.

@@ -7,7 +7,7 @@ use super::state::Namespace;
 use crate::chunks::locations::Holder;
 use crate::chunks::write_quorum;
 use dfs_proto::v1::{Actor, Cred, ErrorCode, mutation};
-use dfs_proto::{FeatureLevel, FsError, InodeNo, SessionId};
+use dfs_proto::{FsError, InodeNo, SessionId};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -45,10 +45,6 @@ pub struct SessionLink {
     pub quorum_retries: write_quorum::Retries,
     /// Spares most asynchronous operations and commits the search for their quotas.
     pub quota_sampler: AtomicU64,
-    /// The client obeys write windows.
-    pub has_window: bool,
-    /// A level that the cluster is known to have reached.
-    known_level: parking_lot::Mutex<FeatureLevel>,
 }
 
 impl SessionLink {
@@ -59,7 +55,6 @@ impl SessionLink {
         actor: Actor,
         generation: u64,
         replaced: watch::Receiver<u64>,
-        has_window: bool,
     ) -> Self {
         Self {
             namespace,
@@ -73,18 +68,7 @@ impl SessionLink {
             prefetches: Semaphore::new(PREFETCHES_MAX),
             quorum_retries: Default::default(),
             quota_sampler: Default::default(),
-            has_window,
-            known_level: FeatureLevel::V1.into(),
         }
-    }
-
-    /// Whether the cluster has a feature level. The level never falls, so only "no" needs another read.
-    pub fn has_level(&self, level: FeatureLevel) -> Result<bool, FsError> {
-        let mut known = self.known_level.lock();
-        if *known < level {
-            *known = self.namespace.leader.master.level()?;
-        }
-        Ok(*known >= level)
     }
 
     /// Brings the rows of a request into the caches, on another thread.

@@ -19,7 +19,7 @@ use crate::state::snapshots;
 use crate::state::usage;
 use dfs_env::defect::{self, Defect};
 use dfs_proto::v1::{ErrorCode, tree_change};
-use dfs_proto::{FeatureLevel, FsError, InodeNo, SessionId};
+use dfs_proto::{FsError, InodeNo, SessionId};
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
@@ -254,10 +254,7 @@ pub async fn write_back(namespace: &Namespace, patience: Duration) -> bool {
         let mut tables = namespace.tables();
         let writers: Vec<_> = tables.leases.possible_writers().collect();
         let call = |id| {
-            tables
-                .sessions
-                .get(&id)
-                .filter(|session| session.attached && session.max_level >= Some(FeatureLevel::V4))?;
+            tables.sessions.get(&id).filter(|session| session.attached)?;
             tables.call_back(id, InodeNo(0), u64::try_from(patience.as_millis()).ok()?)
         };
         writers.into_iter().map(call).collect()

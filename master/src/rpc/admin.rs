@@ -19,7 +19,7 @@ use dfs_proto::limits::BACKUP_KEEP_S;
 use dfs_proto::v1::change_master_request::Change as MasterChange;
 use dfs_proto::v1::change_node_request::Change;
 use dfs_proto::v1::{self, ChangeMasterReply, ChangeMasterRequest, StatusReply, StatusRequest, system};
-use dfs_proto::{FeatureLevel, NodeId, SessionId};
+use dfs_proto::{NodeId, SessionId};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -82,6 +82,10 @@ impl AdminService {
 #[tonic::async_trait]
 impl v1::admin_server::Admin for AdminService {
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusReply>, Status> {
+        if let Some(step) = self.master.migration.borrow().clone() {
+            return Err(Status::unavailable(step));
+        }
+
         let term = match self.supervisor.term().await {
             Ok(term) => term,
             Err(gone) => return name_the_leader(gone),
@@ -128,17 +132,9 @@ impl v1::admin_server::Admin for AdminService {
         &self,
         request: Request<v1::BackupRequest>,
     ) -> Result<Response<Self::BackupStream>, Status> {
-        let (headers, _, v1::BackupRequest { now_ms, proof }) = request.into_parts();
+        let v1::BackupRequest { now_ms, proof } = request.into_inner();
         let term = self.authorize_admin("backup", 0, now_ms, proof).await?;
-        // A cluster at level 1 cannot hold chunks. Its backups still work, and the last part shows no hold.
-        let level = self.master.level().map_err(|error| Status::internal(error.to_string()))?;
-        stream::start(
-            Arc::clone(&term.backups),
-            now_ms,
-            if level >= FeatureLevel::V2 { BACKUP_KEEP_S } else { 0 },
-            &headers,
-        )
-        .map(Response::new)
+        stream::start(Arc::clone(&term.backups), now_ms, BACKUP_KEEP_S).map(Response::new)
     }
 
     type BackupAndKeepStream = Self::BackupStream;
@@ -147,9 +143,9 @@ impl v1::admin_server::Admin for AdminService {
         &self,
         request: Request<v1::BackupAndKeepRequest>,
     ) -> Result<Response<Self::BackupStream>, Status> {
-        let (headers, _, v1::BackupAndKeepRequest { keep_s, now_ms, proof }) = request.into_parts();
+        let v1::BackupAndKeepRequest { keep_s, now_ms, proof } = request.into_inner();
         let term = self.authorize_admin("backup and keep", keep_s, now_ms, proof).await?;
-        stream::start(Arc::clone(&term.backups), now_ms, keep_s, &headers).map(Response::new)
+        stream::start(Arc::clone(&term.backups), now_ms, keep_s).map(Response::new)
     }
 
     async fn release_backup(
@@ -272,7 +268,7 @@ impl v1::admin_server::Admin for AdminService {
     ) -> Result<Response<v1::UpgradeReply>, Status> {
         let v1::UpgradeRequest { now_ms, proof } = request.into_inner();
         let term = self.authorize_admin("upgrade cluster", 0, now_ms, proof).await?;
-        upgrade::raise(&term.leader, || term.chunks.daemons()).await.map(Response::new)
+        upgrade::raise(&term.leader, || super::status::peers(&term)).await.map(Response::new)
     }
 
     async fn change_master(

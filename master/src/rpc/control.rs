@@ -6,7 +6,7 @@
 use super::{HELLO_WAIT, identify};
 use crate::chunks::maintenance;
 use crate::chunks::manager::ChunkManager;
-use crate::chunks::nodes::admission::{self, Admission};
+use crate::chunks::nodes::admission;
 use crate::chunks::nodes::{self, Attached};
 use crate::chunks::reports::ReportQueue;
 use crate::chunks::seal::moved_daemons;
@@ -24,12 +24,8 @@ use dfs_proto::{FeatureLevel, FsError, NodeId, Versions};
 use futures::Stream;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tonic::{Request, Response, Status, Streaming};
-
-/// How long a daemon on probation may take for its first report.
-const PROBATION_WAIT: Duration = Duration::from_secs(60);
 
 /// Answers `Control`.
 pub struct ControlService {
@@ -54,7 +50,6 @@ impl v1::control_server::Control for ControlService {
         let frames = futures::stream::unfold(start, |stage| async move {
             match stage {
                 Stage::Hello(supervisor, peer, inbound) => hello(supervisor, &peer, *inbound).await,
-                Stage::Probation(probation) => probation.finish().await,
                 Stage::Attached(mut link) => {
                     let frame = link.next_frame().await?.map(|frame| link.with_tiers(frame));
                     let over = frame.as_ref().map_or(true, |frame| frame.refusal.is_some());
@@ -69,7 +64,6 @@ impl v1::control_server::Control for ControlService {
 
 enum Stage {
     Hello(Arc<Supervisor<Subsystems>>, IdentifiedPeer, Box<Streaming<NodeFrame>>),
-    Probation(Box<Probation>),
     Attached(Box<NodeLink>),
     Over,
 }
@@ -134,7 +128,7 @@ async fn admit(
 
     let known = state::node(&*manager.kv(), id)
         .map_err(|error| store_failed("reading a chunk daemon's row", &error))?;
-    let admission = admission::check(&manager, &hello, known.is_some())
+    admission::check(&manager, &hello, known.is_some())
         .inspect_err(|error| manager.refusals.add(&hello, error, manager.now()))?;
 
     let mut frame = OrderFrame {
@@ -150,9 +144,6 @@ async fn admit(
         maintenance::begin_for_stop(&manager, &hello).await?;
         frame.stop_is_noted = true;
         return Ok((Ok(frame), Stage::Over));
-    }
-    if admission == Admission::AfterReport {
-        return Ok((Ok(frame), Stage::Probation(Box::new(Probation { manager, hello, inbound }))));
     }
 
     moved_daemons::fence_chunks(&manager, &hello, known.as_ref()).await?;
@@ -203,37 +194,6 @@ async fn register(
             .await?;
     }
     Ok(row)
-}
-
-/// The stream of a daemon that is admitted [`Admission::AfterReport`]. It gets no orders and no chunks.
-struct Probation {
-    manager: Arc<ChunkManager>,
-    hello: NodeHello,
-    inbound: Streaming<NodeFrame>,
-}
-
-impl Probation {
-    /// Refuses the daemon, or registers it and ends the stream: it reconnects as a registered one.
-    async fn finish(mut self) -> Option<Step> {
-        let judged = tokio::time::timeout(PROBATION_WAIT, self.evaluate()).await.ok()?;
-        judged.err().map(|why| refuse(&self.manager.leader.master, self.hello.node, why))
-    }
-
-    async fn evaluate(&mut self) -> LeaderResult {
-        let manager = &self.manager;
-        let hello = &self.hello;
-        while let Ok(Some(frame)) = self.inbound.message().await {
-            let Some(report) = frame.report else { continue };
-            admission::check_report(&manager.leader.master.cluster()?, hello.node, &report)
-                .inspect_err(|error| manager.refusals.add(hello, error, manager.now()))?;
-            if report.last {
-                let row = register(manager, hello, None).await?;
-                manager.nodes.add(row);
-                break;
-            }
-        }
-        Ok(())
-    }
 }
 
 /// Authenticates a daemon; the negotiated protocol version.

@@ -1,14 +1,12 @@
 //! The `Keys` request: enables encryption at rest, rotates keys, and reports the data under each key.
 
-use super::status::sessions;
 use crate::encryption::Fingerprint;
 use crate::leader::{keyring, redirect_to_leader};
-use crate::state::{self, feature_level};
+use crate::state;
 use crate::subsystems::Subsystems;
-use dfs_proto::encryption::FEATURE;
+use dfs_proto::ChunkId;
 use dfs_proto::v1::keys_request::Action;
-use dfs_proto::v1::{KeyUsage, KeyringRow, KeysReply, SessionStatus};
-use dfs_proto::{ChunkId, FeatureLevel, SessionId};
+use dfs_proto::v1::{KeyUsage, KeyringRow, KeysReply};
 use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
@@ -58,7 +56,7 @@ async fn change(term: &Subsystems, action: Action) -> Result<bool, Status> {
     let mut row = read_keyring(term)?;
     let current = state::keyring::current(&row);
     match (action, current) {
-        (Action::Enable, 0) => check_levels(term)?,
+        (Action::Enable, 0) => {}
         (Action::Enable, _) => return Ok(false),
         (_, 0) => {
             return Err(Status::failed_precondition("the cluster is not encrypted: run `dfs keys enable`"));
@@ -77,52 +75,15 @@ async fn change(term: &Subsystems, action: Action) -> Result<bool, Status> {
         let used = usage(term).await?;
         row.keys.retain(|key| key.id == current || used.contains_key(&key.id));
     }
-    if action == Action::Enable {
-        // A client may have attached while the masters loaded their keys.
-        check_levels(term)?;
-    }
 
     let op = keyring::successor(master, row, &wrapping, action != Action::Rewrap)?;
     master.system(op).await?;
     tracing::info!(?action, wrapping_key = %wrapping.fingerprint(), "the encryption keys were changed");
 
-    // An old client that attached after the check would take ciphertext for file data.
-    for client in old_clients(term) {
-        term.namespace.tables().fence(SessionId(client.session));
-    }
     term.tier_upkeep.note_new_keys();
     seal_outdated(term).await?;
     term.chunks.scanner.request_scan();
     Ok(true)
-}
-
-fn old_clients(term: &Subsystems) -> Vec<SessionStatus> {
-    sessions(term, |session| session.max_level.is_some_and(|level| level < FeatureLevel::V3))
-}
-
-/// Refuses to enable encryption while the cluster or a client is too old. Such a client would lose its
-/// buffered writes.
-fn check_levels(term: &Subsystems) -> Result<(), Status> {
-    let supported =
-        term.leader.master.level().and_then(|level| feature_level::require(level, FeatureLevel::V3, FEATURE));
-    supported.map_err(|error| Status::failed_precondition(error.message))?;
-
-    if let Some(absent) = sessions(term, |session| session.max_level.is_none()).first() {
-        return Err(Status::failed_precondition(format!(
-            "session {} on {} has not reconnected to this leader, so its version is unknown: try again, or \
-             evict it",
-            absent.session, absent.host
-        )));
-    }
-
-    let old = old_clients(term);
-    let Some(first) = old.first() else { return Ok(()) };
-    Err(Status::failed_precondition(format!(
-        "{} client(s) are too old for {FEATURE}, such as session {} on {}: upgrade or evict them",
-        old.len(),
-        first.session,
-        first.host
-    )))
 }
 
 /// Seals the open chunks of earlier keys, so that the daemons refuse further data under those keys. The chunk

@@ -7,11 +7,9 @@ use crate::leader::context::{MasterContext, RAFT_WAIT};
 use crate::leader::supervisor::Supervisor;
 use crate::leader::{LeaderError, redirect_to_leader, refusals, store_failed};
 use crate::state::audit::read;
-use crate::state::feature_level;
 use crate::subsystems::Subsystems;
 use dfs_env::rpc::{IdentifiedPeer, Tuning, connect_master};
 use dfs_proto::monitor::TOP_INTERVAL_MAX_MS;
-use dfs_proto::operation::AUDIT;
 use dfs_proto::token::ClusterKey;
 use dfs_proto::v1::monitor_client::MonitorClient;
 use dfs_proto::v1::{self, Actor, AlertsRow, AuditPage, AuditRecord, AuditRecords};
@@ -48,15 +46,6 @@ async fn record(term: &Subsystems, records: Vec<AuditRecord>) -> Result<(), Stat
 /// Records an admin command of the call that is being handled.
 pub(super) async fn record_command(term: &Subsystems, command: &str) -> Result<(), Status> {
     record(term, vec![command_record(gate::actor(), command)]).await
-}
-
-/// Waits until the applied state is current, and requires the level of the audit log.
-async fn require_audit(master: &MasterContext) -> Result<(), Status> {
-    master.confirm().await.map_err(|_| redirect_to_leader())?;
-    master
-        .level()
-        .and_then(|level| feature_level::require(level, AUDIT.level, AUDIT.name))
-        .map_err(|error| Status::failed_precondition(error.message))
 }
 
 /// One reader of the audit log.
@@ -114,7 +103,7 @@ impl v1::monitor_server::Monitor for AdminService {
         let peer = IdentifiedPeer::of(request.extensions());
         let v1::ReadAuditRequest { from, since_ms, follow, now_ms, proof } = request.into_inner();
         let term = self.verify_admin("read audit", 0, now_ms, proof).await?;
-        require_audit(&term.leader.master).await?;
+        term.leader.master.confirm().await.map_err(|_| redirect_to_leader())?;
         if !follow {
             crate::namespace::queries::await_write_back(&term.namespace).await;
         }
@@ -129,7 +118,7 @@ impl v1::monitor_server::Monitor for AdminService {
     async fn list_alerts(&self, request: Request<v1::ListAlertsRequest>) -> Reply<AlertsRow> {
         let v1::ListAlertsRequest { now_ms, proof } = request.into_inner();
         let term = self.verify_admin("list alerts", 0, now_ms, proof).await?;
-        require_audit(&term.leader.master).await?;
+        term.leader.master.confirm().await.map_err(|_| redirect_to_leader())?;
         read::alerts(&*term.leader.kv()).map(Response::new).map_err(internal)
     }
 
@@ -193,10 +182,8 @@ async fn deliver(supervisor: &Supervisor<Subsystems>, records: Vec<AuditRecord>)
     let master = &supervisor.master;
     match supervisor.term().await {
         Ok(term) => record(&term, records).await,
-        // The leader could not tell this master from any other peer, or has no audit log.
-        Err(_) if master.authority.is_none() || !master.level().is_ok_and(|level| level >= AUDIT.level) => {
-            Ok(())
-        }
+        // The leader could not tell this master from any other peer.
+        Err(_) if master.authority.is_none() => Ok(()),
         Err(gone) => {
             let channel = connect_master(&master.env, &gone.leader, Tuning::default()).await?;
             MonitorClient::new(channel).report_refusals(AuditRecords { records }).await.map(drop)

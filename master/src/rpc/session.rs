@@ -143,10 +143,9 @@ async fn attach(
 ) -> LeaderResult<(Arc<SessionLink>, RequestObserver, Welcome)> {
     let master = &supervisor.master;
     let version = check(master, &hello)?;
-    let cluster = master.cluster()?;
     let max_level = FeatureLevel::of(hello.max_level);
     // Followers refuse too: a client gives up only when every master has refused it.
-    state::feature_level::check_client(&cluster, max_level)?;
+    master.level()?.check_client(max_level)?;
 
     let term = supervisor.term().await?;
     let namespace = Arc::clone(&term.namespace);
@@ -201,18 +200,7 @@ async fn attach(
         }
 
         let actor = refusals::actor_of(peer);
-        (
-            Arc::new(SessionLink::new(
-                Arc::clone(&namespace),
-                session,
-                rule,
-                actor,
-                generation,
-                replaced,
-                hello.window.is_some(),
-            )),
-            last,
-        )
+        (Arc::new(SessionLink::new(Arc::clone(&namespace), session, rule, actor, generation, replaced)), last)
     };
     namespace.reclaim(last);
 
@@ -222,8 +210,8 @@ async fn attach(
 
     let observer = RequestObserver::new(Arc::clone(&term.monitor), Arc::clone(&link));
     observer.record_reopens(readers).await?;
-    // Encryption may have been enabled since the first check, while this session's level was unknown.
-    state::feature_level::check_client(&master.cluster()?, max_level)?;
+    // The level may have been raised since the first check.
+    master.level()?.check_client(max_level)?;
     tracing::info!(
         %session,
         client = hello.client,

@@ -25,7 +25,6 @@ use crate::namespace::queries::{Confirmation, Read, ReadOp, compound};
 use crate::namespace::reply::{self, Answered, Done, Running};
 use crate::namespace::state::Answers;
 use crate::namespace::{mutations, queries, quotas};
-use crate::state::feature_level;
 use dfs_proto::InodeNo;
 use dfs_proto::limits::{FRAME_BYTES_MAX, FRAME_REQUESTS_MAX, SESSION_WINDOW};
 use dfs_proto::v1::{
@@ -482,10 +481,9 @@ fn recall_of(recall: table::Recall) -> Recall {
 async fn alive(link: Arc<SessionLink>, number: u64) -> Result<Done, NotLeading> {
     link.namespace.leader.master.confirm_by_quorum().await?;
     let supported = link.namespace.tables().sessions.get(&link.session).and_then(|session| session.max_level);
-    if let (Some(supported), Ok(cluster)) = (supported, link.namespace.leader.master.cluster()) {
-        // A feature that the client lacks has come into use. The client reconnects, and its hello is refused
-        // with the reason.
-        feature_level::check_client(&cluster, supported).map_err(|_| NotLeading::default())?;
+    if let (Some(supported), Ok(level)) = (supported, link.namespace.leader.master.level()) {
+        // It attached while the level was being raised. It reconnects, and is refused with the reason.
+        level.check_client(supported).map_err(|_| NotLeading::default())?;
     }
     Ok(Done::Alive(number))
 }

@@ -46,18 +46,12 @@ impl Call {
 }
 
 impl SharingService {
-    async fn begin_at_any_level(&self) -> Result<Call, Status> {
+    async fn begin(&self) -> Result<Call, Status> {
         self.0.master.confirm().await.map_err(|_| redirect_to_leader())?;
         let term = gate::term(&self.0).await?;
         let caller = gate::caller(&self.0.master)?.ok_or_else(authentication_is_off)?;
         term.access.require_own_keys(caller.id)?;
         Ok(Call { term, caller })
-    }
-
-    async fn begin(&self) -> Result<Call, Status> {
-        let call = self.begin_at_any_level().await?;
-        call.access().require_sharing()?;
-        Ok(call)
     }
 }
 
@@ -104,7 +98,7 @@ impl v1::sharing_server::Sharing for SharingService {
     }
 
     async fn get_keys(&self, request: Request<v1::OwnKeysRequest>) -> Reply<v1::OwnKeys> {
-        let call = self.begin_at_any_level().await?;
+        let call = self.begin().await?;
         let peer = IdentifiedPeer::of(request.extensions());
         let holds_credential = peer.subject(true)?.is_some_and(|subject| !subject.delegated);
         if holds_credential {

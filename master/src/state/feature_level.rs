@@ -114,18 +114,3 @@ pub fn require_clients(cluster: &mut v1::ClusterRow, op: &v1::RequireClients) {
         cluster.client_features.push(op.clone());
     }
 }
-
-/// Checks that a client of level `supported` can work with every feature in use.
-///
-/// # Errors
-/// `ERROR_VERSION`, with a line that names the feature and the remedy.
-pub fn check_client(cluster: &v1::ClusterRow, supported: FeatureLevel) -> FsResult<()> {
-    let newest = cluster.client_features.iter().max_by_key(|used| used.level);
-    let Some(used) = newest.filter(|used| used.level > supported.get()) else { return Ok(()) };
-    let text = format!(
-        "the cluster uses {}, which needs a client of feature level {}; \
-         this client supports level {supported}: upgrade it",
-        used.feature, used.level
-    );
-    Err(FsError::new(ErrorCode::ErrorVersion, text))
-}

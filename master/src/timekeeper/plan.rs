@@ -7,8 +7,6 @@ use std::time::Duration;
 
 /// How long another time must last before it is followed.
 const STEP_AFTER: Duration = Duration::from_secs(10);
-/// The same on the word of one machine, while the feature level cannot undo a step.
-const FINAL_STEP_AFTER: Duration = Duration::from_secs(600);
 /// How long a majority, or a single machine, must keep the time to confirm it.
 const CONFIRM_AFTER: Duration = Duration::from_secs(20);
 const CONFIRM_ALONE_AFTER: Duration = Duration::from_secs(86_400);
@@ -38,7 +36,7 @@ pub struct Streak {
 }
 
 impl Streak {
-    pub fn next(&mut self, verdict: Verdict, now_ms: u64, boot: Duration, can_rewind: bool) -> Action {
+    pub fn next(&mut self, verdict: Verdict, now_ms: u64, boot: Duration) -> Action {
         let distance_ms = verdict.time_ms.abs_diff(now_ms);
         let is_right = distance_ms <= if verdict.is_own { SNAP_MS } else { JITTER_MS };
         let offset_ms = if is_right { 0 } else { verdict.time_ms.cast_signed() - now_ms.cast_signed() };
@@ -59,9 +57,7 @@ impl Streak {
             };
         }
 
-        let is_safe = can_rewind || verdict.support == Support::Majority || distance_ms <= TOLERANCE_MS;
-        let needed = if is_safe { STEP_AFTER } else { FINAL_STEP_AFTER };
-        if lasted >= needed { Action::Step } else { Action::Wait(offset_ms) }
+        if lasted >= STEP_AFTER { Action::Step } else { Action::Wait(offset_ms) }
     }
 }
 
@@ -87,20 +83,19 @@ mod tests {
     use crate::time::DAY_MS;
 
     /// The first second at which the action is taken, while the clocks show `time_ms(second)` on day 1.
-    fn first(action: &Action, support: Support, can_rewind: bool, time_ms: fn(u64) -> u64) -> Option<u64> {
+    fn first(action: &Action, support: Support, time_ms: fn(u64) -> u64) -> Option<u64> {
         let mut streak = Streak::default();
         (0..100_000).find(|second| {
             let verdict = Verdict { time_ms: time_ms(*second), support, is_own: true };
-            streak.next(verdict, DAY_MS, Duration::from_secs(*second), can_rewind) == *action
+            streak.next(verdict, DAY_MS, Duration::from_secs(*second)) == *action
         })
     }
 
     #[test]
     fn only_a_time_that_lasts_is_followed() {
-        assert_eq!(first(&Action::Step, Support::OneMachine, true, |_| 0), Some(10));
-        assert_eq!(first(&Action::Step, Support::Majority, false, |_| 2 * DAY_MS), Some(10));
-        assert_eq!(first(&Action::Step, Support::OneMachine, false, |_| 2 * DAY_MS), Some(600));
-        assert_eq!(first(&Action::Step, Support::Majority, true, |second| second / 9 % 3 * DAY_MS), None);
+        assert_eq!(first(&Action::Step, Support::OneMachine, |_| 0), Some(10));
+        assert_eq!(first(&Action::Step, Support::Majority, |_| 2 * DAY_MS), Some(10));
+        assert_eq!(first(&Action::Step, Support::Majority, |second| second / 9 % 3 * DAY_MS), None);
     }
 
     #[test]
@@ -127,7 +122,7 @@ mod tests {
 
     #[test]
     fn downtime_counts_soon_with_a_majority_and_never_in_a_dispute() {
-        let confirmed = |support| first(&Action::Confirm, support, true, |_| DAY_MS);
+        let confirmed = |support| first(&Action::Confirm, support, |_| DAY_MS);
         assert_eq!(
             [Support::Majority, Support::OneMachine, Support::Disputed].map(confirmed),
             [Some(20), Some(86_400), None]

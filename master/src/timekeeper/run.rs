@@ -9,7 +9,6 @@ use crate::time::TOLERANCE_MS;
 use crate::time::vote::{self, Server, Support, Verdict, Witness};
 use dfs_env::Clock;
 use dfs_proto::v1::{SetTime, Timestamp, system};
-use dfs_proto::{FeatureLevel, FsResult};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,10 +41,9 @@ impl PeriodicJob for Timekeeper {
     async fn pass(&mut self) -> LeaderResult {
         let master = &*self.master;
         let clock = &master.clock;
-        let can_rewind = logs_steps(master)?;
         let Some(verdict) = take_vote(master, clock.system_ms()) else { return Ok(()) };
 
-        match self.streak.next(verdict, clock.system_ms(), clock.boot(), can_rewind) {
+        match self.streak.next(verdict, clock.system_ms(), clock.boot()) {
             Action::Wait(step_ms) => {
                 clock.set_pending(step_ms);
                 return Ok(());
@@ -74,7 +72,7 @@ impl PeriodicJob for Timekeeper {
 async fn log_checkpoint(master: &MasterContext, support: Support) -> LeaderResult {
     let reading = master.clock.reading();
     let unlogged_ms = reading.now_ms.saturating_sub(master.cluster()?.now.map_or(0, Timestamp::millis));
-    if plan::is_checkpoint_due(support, unlogged_ms) && logs_steps(master)? {
+    if plan::is_checkpoint_due(support, unlogged_ms) {
         let checkpoint = SetTime { skips: reading.steps.skips, ..SetTime::default() };
         master.system(system::Op::SetTime(checkpoint)).await?;
     }
@@ -106,11 +104,6 @@ pub(super) fn servers(master: &MasterContext) -> io::Result<Vec<Server>> {
     Ok(masters.chain(daemons.iter().map(|row| Server::daemon(&row.address, &row.host))).collect())
 }
 
-/// Below level 7 the skips exist only in this process, and the state's time cannot go back.
-pub(super) fn logs_steps(master: &MasterContext) -> FsResult<bool> {
-    Ok(master.level()? >= FeatureLevel::V7)
-}
-
 pub(super) fn take_vote(master: &MasterContext, current_ms: u64) -> Option<Verdict> {
     let others = master.clock.witnesses();
     let own = Witness { server: Server::master(&master.address), time_ms: master.clock.machine_ms() };
@@ -125,7 +118,7 @@ pub(super) async fn step(master: &MasterContext, verdict: Verdict, is_downtime: 
     let mut after = before.stepped_to(verdict.time_ms, is_downtime);
 
     // The skip is logged before any stamp beyond it, so that the next leader cannot miss it.
-    if step_ms > 0 && logs_steps(master)? {
+    if step_ms > 0 {
         let skips = after.steps.skips.clone();
         let advance = SetTime { skips, advance_to_ms: Some(after.now_ms), ..SetTime::default() };
         if let Err(error) = master.system(system::Op::SetTime(advance)).await {
@@ -148,10 +141,6 @@ pub(super) async fn step(master: &MasterContext, verdict: Verdict, is_downtime: 
 
 /// Logs the skips, and takes a state whose time is in the future back to the cluster time.
 pub(super) async fn update_state(master: &MasterContext, follows_step: bool) -> LeaderResult {
-    if !logs_steps(master)? {
-        return Ok(());
-    }
-
     for _ in 0..PAGES_PER_PASS {
         let cluster = master.cluster()?;
         let logged = cluster.time.unwrap_or_default();

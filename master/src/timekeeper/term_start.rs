@@ -1,7 +1,7 @@
 //! The time at the start of a term. A leader whose clock is far from the last logged time cannot tell
 //! downtime from a wrong clock, so it asks the other servers before it serves.
 
-use super::run::{logs_steps, servers, step, take_vote, update_state};
+use super::run::{servers, step, take_vote, update_state};
 use crate::leader::context::MasterContext;
 use crate::leader::{LeaderResult, upgrade};
 use crate::time::vote::{Server, Support, count_machines};
@@ -18,9 +18,7 @@ const POLL: Duration = Duration::from_millis(10);
 /// Sets the clock before the term's first command. Returns whether [`decide`] must follow.
 pub fn hold(master: &MasterContext) -> LeaderResult<bool> {
     let cluster = master.cluster()?;
-    if logs_steps(master)? {
-        master.clock.set_steps(cluster.time.unwrap_or_default());
-    }
+    master.clock.set_steps(cluster.time.unwrap_or_default());
     let Some(logged_ms) = cluster.now.map(Timestamp::millis) else { return Ok(false) };
 
     let machine_ms = master.clock.machine_ms();
@@ -29,10 +27,9 @@ pub fn hold(master: &MasterContext) -> LeaderResult<bool> {
     let holds_logged_time = is_doubtful && (logged_ms < machine_ms || machine_ms < EARLIEST_MS);
     master.clock.set(if holds_logged_time { logged_ms } else { machine_ms });
 
-    // An earlier process may have followed a wrong clock, and its skip is lost. With no other machine to
-    // tell, all earlier time waits for its confirmation.
-    let may_lack_skips = !logs_steps(master)? && master.clock.reading().steps.skips.is_empty();
-    if may_lack_skips && count_machines(&servers(master)?) <= 1 {
+    // The state of an old level has no skips, although its leader may have followed a wrong clock. With no
+    // other machine to tell, all earlier time waits for its confirmation.
+    if master.needs_migration()? && count_machines(&servers(master)?) <= 1 {
         master.clock.set_steps(Reading::default().stepped_to(master.clock.system_ms(), true).steps);
     }
     Ok(is_doubtful)

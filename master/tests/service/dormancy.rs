@@ -2,7 +2,6 @@
 
 use crate::harness::*;
 use dfs_master::{Config, Master};
-use dfs_proto::FeatureLevel;
 use dfs_proto::v1::{
     ClientFrame, Cred, EarlierSession, ErrorCode, GetAttr, HeldLock, Hello, Lock, Predecessor, Request,
     Unlink, hold, lock::Type, mutation, query,
@@ -12,7 +11,7 @@ use std::time::Duration;
 const FIRST_NONCE: u64 = 1;
 
 fn current(nonce: u64) -> Hello {
-    Hello { nonce, max_level: FeatureLevel::NEWEST.get(), ..hello() }
+    Hello { nonce, ..hello() }
 }
 
 async fn lock(client: &mut Client, ino: u64, kind: Type) -> ErrorCode {
@@ -154,9 +153,9 @@ async fn a_removed_file_and_the_locks_last_as_long_as_the_dormant_session() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn below_level_7_nothing_is_inherited_and_a_fenced_mutation_gets_only_its_stored_response() {
+async fn without_dormancy_nothing_is_inherited_and_a_fenced_mutation_gets_only_its_stored_response() {
     let dir = tempfile::tempdir().unwrap();
-    let master = start_with(Config { initial_level: FeatureLevel::V6, ..config(dir.path()) }).await;
+    let master = start_with(Config { dormant: Duration::ZERO, ..config(dir.path()) }).await;
     let (holder, files) = holder(&master).await;
     becomes(&master, &holder, None).await;
 

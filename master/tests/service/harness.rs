@@ -89,6 +89,7 @@ pub fn hello() -> Hello {
         nonce: 77,
         client: "test".to_owned(),
         host: "here".to_owned(),
+        max_level: dfs_proto::FeatureLevel::NEWEST.get(),
         ..Hello::default()
     }
 }

@@ -8,7 +8,7 @@ use dfs_master::encryption::KeySource;
 use dfs_master::state::keyring;
 use dfs_proto::v1::admin_client::AdminClient;
 use dfs_proto::v1::keys_request::Action;
-use dfs_proto::v1::{self, Hello, command, system};
+use dfs_proto::v1::{self, command, system};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
@@ -30,25 +30,6 @@ async fn request(address: &str, action: Action) -> Result<v1::KeysReply, Status>
     let proof = key().proof("keys", action as u64, now_ms, challenge).to_vec().into();
     let request = v1::KeysRequest { action: action.into(), now_ms, proof };
     Ok(AdminClient::new(channel).keys(request).await?.into_inner())
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn an_old_client_prevents_encryption_also_before_it_has_reconnected() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut config = Config { session_ttl_ms: 60_000, ..config(&dir.path().join("data")) };
-    config.encryption.source = key_file(dir.path(), &[1]);
-    let master = start_with(config.clone()).await;
-    let resume = serve(master.address(), Hello { max_level: 2, ..hello() }).await.resume();
-    let refusal = request(master.address(), Action::Enable).await.unwrap_err();
-    assert!(refusal.message().contains("too old"), "{refusal}");
-    master.shutdown().await;
-
-    let master = start_with(config).await;
-    let refusal = request(master.address(), Action::Enable).await.unwrap_err();
-    assert!(refusal.message().contains("has not reconnected"), "{refusal}");
-    let _upgraded = serve(master.address(), Hello { max_level: 3, ..resume }).await;
-    assert_eq!(request(master.address(), Action::Enable).await.unwrap().current, 1);
-    master.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -132,13 +132,13 @@ impl Situation {
         chosen
     }
 
-    /// `upgraded_ms`: when the feature level was last seen too low. `to_replace`: see `give_way.rs`.
-    pub fn due(&self, upgraded_ms: Option<u64>, to_replace: u64) -> Option<Reason> {
+    /// `to_replace`: see `give_way.rs`.
+    pub fn due(&self, to_replace: u64) -> Option<Reason> {
         if self.every.is_zero() {
             return None;
         }
         let Some(newest) = self.row.newest() else {
-            let waited = self.age(upgraded_ms.unwrap_or(self.founded_ms));
+            let waited = self.age(self.founded_ms);
             return (waited >= self.every.min(FIRST_AFTER)).then_some(Reason::Schedule);
         };
 
@@ -283,15 +283,14 @@ mod tests {
     }
 
     fn due(change: impl FnOnce(&mut Situation)) -> Option<Reason> {
-        after(change).due(None, 0)
+        after(change).due(0)
     }
 
     #[test]
     fn a_new_cluster_gets_a_backup_before_it_gets_a_warning() {
         let aged = |minutes: u64| Situation { now_ms: minutes * 60_000, ..after(|s| s.row.backups.clear()) };
-        assert_eq!([14, 15].map(|minutes| aged(minutes).due(None, 0)), [None, Some(Reason::Schedule)]);
+        assert_eq!([14, 15].map(|minutes| aged(minutes).due(0)), [None, Some(Reason::Schedule)]);
         assert_eq!([75, 76].map(|minutes| aged(minutes).gap(None)), [None, Some(Gap::NoneRecent)]);
-        assert_eq!(aged(70).due(Some(HOUR_MS), 0), None);
     }
 
     #[test]
@@ -304,7 +303,7 @@ mod tests {
 
     #[test]
     fn an_impaired_backup_is_replaced_early() {
-        assert_eq!([6, 7].map(|id| after(|_| ()).due(None, id)), [None, Some(Reason::Space)]);
+        assert_eq!([6, 7].map(|id| after(|_| ()).due(id)), [None, Some(Reason::Space)]);
         assert_eq!(due(|s| s.row.backups[2].held_since_s = None), Some(Reason::HoldReleased));
         assert_eq!(due(|s| s.revocations = 1), Some(Reason::Revocation));
         assert_eq!(due(|s| s.wrapping_key = 1), Some(Reason::NewKey));
@@ -320,7 +319,7 @@ mod tests {
 
         let mut situation = after(|s| s.daemons[3].has_failed = true);
         situation.daemons.remove(0);
-        assert_eq!(situation.due(None, 0), None);
+        assert_eq!(situation.due(0), None);
     }
 
     #[test]
@@ -352,10 +351,10 @@ mod tests {
     fn a_backup_beside_the_masters_is_replaced_once_a_daemon_is_elsewhere() {
         let mut situation = after(|s| s.daemons[..3].iter_mut().for_each(|one| one.is_beside_master = true));
         assert_eq!(situation.gap(None), Some(Gap::BesideMasters));
-        assert_eq!(situation.due(None, 0), Some(Reason::FewCopies));
+        assert_eq!(situation.due(0), Some(Reason::FewCopies));
 
         situation.daemons.pop();
-        assert_eq!((situation.gap(None), situation.due(None, 0)), (None, None));
+        assert_eq!((situation.gap(None), situation.due(0)), (None, None));
     }
 
     #[test]
@@ -374,7 +373,7 @@ mod tests {
     fn backups_for_revocations_neither_displace_nor_delay_scheduled_ones() {
         let situation = after(|s| s.row.backups[1..].iter_mut().for_each(|one| one.is_for_revocation = true));
         assert_eq!(situation.surplus(1), [6]);
-        assert_eq!(situation.due(None, 0), Some(Reason::Schedule));
+        assert_eq!(situation.due(0), Some(Reason::Schedule));
     }
 
     #[test]

@@ -10,9 +10,7 @@ use crate::backup::chunk_holds;
 use crate::backup::state::Backups;
 use crate::leader::job::{JobSet, PeriodicJob, Progress, Total};
 use crate::leader::{LeaderResult, NotLeading};
-use crate::state::{automatic_backups, feature_level};
-use dfs_proto::FeatureLevel;
-use dfs_proto::storage::backups::FEATURE;
+use crate::state::automatic_backups;
 use dfs_proto::v1::backup_step::Op;
 use dfs_proto::v1::{AutomaticBackupStatus, BackupCopy, BackupKey, BackupStep, system};
 use std::collections::BTreeSet;
@@ -49,7 +47,6 @@ pub fn spawn_jobs(backups: &Arc<Backups>, jobs: &mut JobSet) {
     let elected = backups.leader.elected;
     jobs.spawn(Schedule {
         backups: Arc::clone(backups),
-        upgraded_ms: None,
         failures: 0,
         rest_until: elected,
         revocations_wait_until: elected,
@@ -65,8 +62,6 @@ pub fn spawn_jobs(backups: &Arc<Backups>, jobs: &mut JobSet) {
 
 /// Takes a backup, after any that is in progress.
 pub async fn take_now(backups: &Backups) -> LeaderResult<AutomaticBackupStatus> {
-    feature_level::require(backups.leader.master.level()?, FeatureLevel::V7, FEATURE)?;
-
     let mut worker = backups.automatic.worker.lock().await;
     worker.failed_daemons.clear();
     worker.tidy(backups).await?;
@@ -151,8 +146,6 @@ impl Worker {
 /// The job that takes the backups and deletes old ones.
 struct Schedule {
     backups: Arc<Backups>,
-    /// When the feature level was last seen too low.
-    upgraded_ms: Option<u64>,
     /// Consecutive failed attempts.
     failures: u32,
     /// These two are in time since boot.
@@ -177,10 +170,6 @@ impl PeriodicJob for Schedule {
     async fn pass(&mut self) -> LeaderResult {
         let backups = &*self.backups;
         let leader = &backups.leader;
-        if leader.master.level()? < FeatureLevel::V7 {
-            self.upgraded_ms = Some(leader.master.env.clock.system_ms());
-            return Ok(());
-        }
         if leader.now() < leader.elected + SETTLE {
             return Ok(());
         }
@@ -188,13 +177,13 @@ impl PeriodicJob for Schedule {
         let mut worker = backups.automatic.worker.lock().await;
         let to_replace = backups.automatic.to_replace.load(Ordering::Relaxed);
         let situation = worker.situation(backups)?;
-        if situation.row.backups.is_empty() && situation.due(self.upgraded_ms, to_replace).is_none() {
+        if situation.row.backups.is_empty() && situation.due(to_replace).is_none() {
             return Ok(());
         }
         worker.tidy(backups).await?;
 
         let situation = worker.situation(backups)?;
-        let Some(reason) = situation.due(self.upgraded_ms, to_replace) else { return Ok(()) };
+        let Some(reason) = situation.due(to_replace) else { return Ok(()) };
         let writes_wait = backups.chunks.space.is_exhausted(leader.now());
         let is_urgent = reason == Reason::Space && writes_wait && self.failures == 0;
         let is_resting = leader.now() < self.rest_until && !is_urgent;

@@ -7,9 +7,8 @@ use crate::encryption::WrappingKey;
 use crate::leader::LeaderResult;
 use crate::state::{self, automatic_backups, keyring, retention};
 use crate::time::backup_dates;
+use dfs_proto::InodeNo;
 use dfs_proto::v1::{AutomaticBackup, AutomaticBackupStatus, BackupsStatus};
-use dfs_proto::{FeatureLevel, InodeNo};
-use std::time::Duration;
 
 fn host_of(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host)
@@ -40,14 +39,13 @@ pub(super) fn situation(manager: &ChunkManager) -> LeaderResult<Situation> {
     let master = &manager.leader.master;
     let kv = manager.kv();
     let cluster = master.cluster()?;
-    let is_supported = FeatureLevel::of(cluster.format) >= FeatureLevel::V7;
     let root = state::attr(&*kv, InodeNo::ROOT)?.unwrap_or_default();
     let fallback_key = || WrappingKey::of_cluster(&master.key).fingerprint().0;
 
     Ok(Situation {
         row: automatic_backups::read(&*kv)?,
         daemons: live_daemons(manager),
-        every: if is_supported { master.settings.backup_every } else { Duration::ZERO },
+        every: master.settings.backup_every,
         now_ms: master.env.clock.system_ms(),
         founded_ms: root.btime.unwrap_or_default().millis(),
         wrapping_key: keyring::read(&*kv)?.map_or_else(fallback_key, |row| row.wrapping_key),
@@ -100,9 +98,7 @@ fn newest_other_ms(kv: &dyn state::Kv) -> LeaderResult<Option<u64>> {
 pub fn collect(manager: &ChunkManager) -> LeaderResult<BackupsStatus> {
     let situation = situation(manager)?;
     let gap = situation.gap(newest_other_ms(&*manager.kv())?);
-    let remedy = if manager.leader.master.level()? < FeatureLevel::V7 {
-        "run `dfs-master backup`, or `dfs cluster upgrade` for automatic backups"
-    } else if situation.every.is_zero() {
+    let remedy = if situation.every.is_zero() {
         "run `dfs-master backup`, or set backup_every_s"
     } else {
         "run `dfs backup now`"

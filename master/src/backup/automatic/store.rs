@@ -17,7 +17,6 @@ use std::fs::File;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
-use tonic::Code;
 use tonic::transport::Channel;
 
 /// How many daemons are asked at once.
@@ -70,10 +69,6 @@ impl Store {
 
         match timeout(REQUEST_TIMEOUT, client.execute(request)).await {
             Ok(Ok(reply)) => Ok(reply.into_inner()),
-            Ok(Err(status)) if status.code() == Code::Unimplemented => Err(FsError {
-                code: ErrorCode::ErrorNotSupported,
-                ..failure(&self.address, "it is too old to store backups")
-            }),
             Ok(Err(status)) => Err(failure(&self.address, rpc::root_cause(&status))),
             Err(_) => Err(failure(&self.address, format_args!("no answer within {REQUEST_TIMEOUT:?}"))),
         }

@@ -3,7 +3,6 @@
 use super::plan;
 use super::store::Store;
 use crate::backup::export::Export;
-use crate::backup::file::Formats;
 use crate::backup::state::Backups;
 use crate::encryption::WrappingKey;
 use crate::leader::context::MasterContext;
@@ -76,7 +75,7 @@ impl Upload {
         let master = &*leader.master;
         let failed = |status: Status| FsError::new(ErrorCode::ErrorIo, status.message());
         let fallback_key = WrappingKey::of_cluster(&master.key);
-        let mut export = Export::begin(master, Some(fallback_key), Formats::All).await.map_err(failed)?;
+        let mut export = Export::begin(master, Some(fallback_key)).await.map_err(failed)?;
         // It is read after the export has begun, so it covers every chunk in it.
         backup.chunk_bound = master.cluster()?.next_chunk;
 

@@ -3,7 +3,6 @@
 use super::cleanup::Cleanup;
 use super::plan::{self, Now};
 use crate::backup::export::Export;
-use crate::backup::file::Formats;
 use crate::backup::in_bucket::{BackupName, BackupStore};
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::tiers::claims::plan::Wait;
@@ -15,8 +14,8 @@ use crate::leader::job::{PeriodicJob, Progress, Total, record_error};
 use crate::leader::{LeaderError, LeaderResult};
 use crate::state::forms::tiers;
 use crate::time::backup_dates;
+use dfs_proto::FsError;
 use dfs_proto::v1::{ErrorCode, TierRow};
-use dfs_proto::{FeatureLevel, FsError};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -142,11 +141,6 @@ impl TierUpkeep {
             return Err(FsError::new(ErrorCode::ErrorConflict, cause).into());
         }
 
-        let is_requested = states.with(tier.id, |state| state.is_backup_requested);
-        if !is_requested && !claimant.with(|watch| watch.follows_backup_schedule()) {
-            return Ok(());
-        }
-
         let began = self.now();
         let dated = backup_dates::dated(tier);
         let Some(kind) = states.with(tier.id, |state| plan::take_due_backup(&dated, state, began)) else {
@@ -154,18 +148,16 @@ impl TierUpkeep {
         };
 
         claimant.owner_for_upload(manager).await?;
-        let records_dates = master.level()? >= FeatureLevel::V7;
         let (backup, date_ms) = change_one(manager, tier.id, |tier, last_backup| {
             let backup = plan::begin_backup(tier, last_backup, kind, began.unix_ms);
-            let date_ms =
-                if records_dates { backup_dates::record(tier, &backup, began.unix_ms) } else { None };
+            let date_ms = backup_dates::record(tier, &backup, began.unix_ms);
             (backup, date_ms)
         })
         .await?;
         states.with(tier.id, |state| state.is_backed_up = true);
 
         // The bound is read after the export has begun, so it covers every chunk in it.
-        let export = Export::begin(master, Some(WrappingKey::of_cluster(&master.key)), Formats::All).await;
+        let export = Export::begin(master, Some(WrappingKey::of_cluster(&master.key))).await;
         let chunk_bound = master.cluster()?.next_chunk;
         let export = export.map_err(|status| FsError::new(ErrorCode::ErrorIo, status.message()))?;
         let name = BackupName { backup, history: manager.leader.history.clone() };

@@ -349,7 +349,7 @@ pub async fn add_extents(
 ) -> std::io::Result<bool> {
     let kv = manager.kv();
     let id = ChunkId(chunk.chunk);
-    let may_split = dead_bytes::counts_dead_bytes(manager);
+    let may_split = dead_bytes::counts_dead_bytes();
     for (at, extent) in extents {
         let parts = if may_split && (extent.dead > 0 || chunk.uncounted_bytes() > 0) {
             dead_bytes::used_parts(&*kv, id, *at, extent).await?

@@ -9,7 +9,7 @@ use crate::state::{self, FurtherUser, Kv};
 use dfs_env::defect::{self, Defect};
 use dfs_proto::limits::MOVES_PER_COMMAND;
 use dfs_proto::v1::{self, ChunkState, ExtentRow, system};
-use dfs_proto::{ByteLen, ByteOffset, ChunkId, FeatureLevel, InodeNo};
+use dfs_proto::{ByteLen, ByteOffset, ChunkId, InodeNo};
 use parking_lot::Mutex;
 use std::io;
 use std::ops::Range;
@@ -33,7 +33,7 @@ impl CutChunks {
     pub fn note(&self, manager: &ChunkManager, page: &[ChunkState]) {
         let now = manager.now();
         let writes_wait = manager.space.is_exhausted(now);
-        let counts = counts_dead_bytes(manager);
+        let counts = counts_dead_bytes();
         for chunk in page {
             if plan::needs_seal(chunk, writes_wait, counts) || (counts && plan::needs_count(chunk)) {
                 self.0.lock().note(chunk, now);
@@ -42,10 +42,9 @@ impl CutChunks {
     }
 }
 
-/// Whether the feature level allows counting dead bytes and splitting extents.
-pub fn counts_dead_bytes(manager: &ChunkManager) -> bool {
-    manager.leader.master.level().is_ok_and(|level| level >= FeatureLevel::V7)
-        && !defect::has(Defect::DeadBytesKept)
+/// False only under a deliberate defect of the simulator.
+pub fn counts_dead_bytes() -> bool {
+    !defect::has(Defect::DeadBytesKept)
 }
 
 pub struct DeadByteCounter {
@@ -72,7 +71,7 @@ impl PeriodicJob for DeadByteCounter {
         let usual = if writes_wait { Duration::ZERO } else { manager.leader.master.settings.compact_after };
         let after = manager.rewrites.required_idle_time(now, usual);
 
-        let counts = counts_dead_bytes(manager);
+        let counts = counts_dead_bytes();
         let due = self.queue.0.lock().take_due(now, after, CHUNKS_PER_PASS);
         for id in &due {
             let Some(chunk) = state::chunk_state(&*manager.kv(), *id)? else { continue };

@@ -18,10 +18,10 @@ use crate::leader::job::{BackgroundJob, Progress, record_error, report_for_retry
 use crate::leader::{LeaderError, LeaderResult, store_failed};
 use crate::state;
 use crate::state::usage::allowance;
-use dfs_proto::limits::{DEFRAGMENT_SOURCES_MAX, GATHER_SOURCES_MAX, MOVES_PER_COMMAND, SEAL_WAIT_MS};
+use dfs_proto::limits::{DEFRAGMENT_SOURCES_MAX, MOVES_PER_COMMAND, SEAL_WAIT_MS};
 use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::v1::{self, Run, system, system_answer};
-use dfs_proto::{ByteLen, ByteOffset, ChunkId, FeatureLevel, InodeNo};
+use dfs_proto::{ByteLen, ByteOffset, ChunkId, InodeNo};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -153,8 +153,6 @@ impl Defragmenter {
     async fn plan_file(&self, ino: InodeNo, version: u64, pass: &mut Pass) -> LeaderResult {
         let manager = &*self.manager;
         let limit = ByteLen(manager.leader.chunk_size);
-        let has_level_7 = manager.leader.master.level()? >= FeatureLevel::V7;
-        let sources_max = if has_level_7 { DEFRAGMENT_SOURCES_MAX } else { GATHER_SOURCES_MAX };
         let is_read = self.files.queue().is_read(ino);
 
         // A copy doubles the data that a snapshot or a backup keeps. Only a reader is worth that, and not at
@@ -182,22 +180,23 @@ impl Defragmenter {
                 kept.extend(state::kept_by_snapshots(&*manager.kv(), ino, &page)?);
             }
             if is_idle && page.len() == PAGE {
-                let (possible, _) = plan::runs(ino, &page, sources_max, |at, _| Ok(!kept.contains(&at)))?;
+                let (possible, _) =
+                    plan::runs(ino, &page, DEFRAGMENT_SOURCES_MAX, |at, _| Ok(!kept.contains(&at)))?;
                 seal_chunks_of(manager, &possible).await;
             }
 
             let mut movable = Movable::new(manager.kv(), ino);
-            let (runs, next) = plan::runs(ino, &page, sources_max, |at, slice| {
+            let (runs, next) = plan::runs(ino, &page, DEFRAGMENT_SOURCES_MAX, |at, slice| {
                 Ok(!kept.contains(&at) && movable.includes(slice)?)
             })?;
             if movable.waits() {
                 pass.mark_incomplete(ino);
             }
             for run in runs {
-                let run = Run { version: has_level_7.then_some(version), ..run };
-                if !pass.plan.add(&run, limit, sources_max) {
+                let run = Run { version: Some(version), ..run };
+                if !pass.plan.add(&run, limit, DEFRAGMENT_SOURCES_MAX) {
                     pass.flush(self).await?;
-                    pass.plan.add(&run, limit, sources_max);
+                    pass.plan.add(&run, limit, DEFRAGMENT_SOURCES_MAX);
                 }
             }
 

@@ -5,7 +5,7 @@
 //!   a clean stop       ──▶ window ──▶ the same, or the daemon's next process has reported its chunks
 //! ```
 //!
-//! The daemon registry has the windows that are in force. From level 7 this module copies them to the
+//! The daemon registry has the windows that are in force. This module copies them to the
 //! daemons' rows, for the next leader. `repair/members.rs` decides which chunks can wait.
 
 pub(crate) mod stop_check;
@@ -14,13 +14,13 @@ use super::manager::ChunkManager;
 use super::nodes::hex;
 use crate::leader::LeaderResult;
 use crate::leader::job::{PeriodicJob, Progress};
+use dfs_proto::NodeId;
 use dfs_proto::v1::{NodeHello, system};
-use dfs_proto::{FeatureLevel, NodeId};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Replaces a daemon's window for an admin; 0 seconds end it. False: the next leader will not know of it.
-pub async fn set(manager: &ChunkManager, node: NodeId, seconds: u64) -> LeaderResult<bool> {
+/// Replaces a daemon's window for an admin; 0 seconds end it.
+pub async fn set(manager: &ChunkManager, node: NodeId, seconds: u64) -> LeaderResult {
     tracing::info!(node = hex(node), seconds, "an admin set the maintenance of a chunk daemon");
     manager.nodes.set_window(node, seconds, None);
     settle(manager).await
@@ -31,27 +31,23 @@ pub async fn begin_for_stop(manager: &ChunkManager, hello: &NodeHello) -> Leader
     let node = NodeId(hello.node);
     tracing::info!(node = hex(node), seconds = hello.stopping_for_s, "a chunk daemon stops for maintenance");
     manager.nodes.set_window(node, hello.stopping_for_s, Some(hello.instance));
-    settle(manager).await.map(drop)
+    settle(manager).await
 }
 
-/// Ends the windows that are over, and stores all changes. False: the feature level cannot store them.
-async fn settle(manager: &ChunkManager) -> LeaderResult<bool> {
+/// Ends the windows that are over, and stores all changes.
+async fn settle(manager: &ChunkManager) -> LeaderResult {
     for node in manager.nodes.close_windows() {
         tracing::info!(node = hex(node), "the maintenance of a chunk daemon has ended");
         manager.scanner.request_scan();
     }
 
     let master = &manager.leader.master;
-    if master.level()? < FeatureLevel::V7 {
-        return Ok(false);
-    }
-
     let _turn = manager.nodes.window_turn.lock().await;
     for change in manager.nodes.unstored_windows() {
         master.system(system::Op::SetMaintenance(change)).await?;
         manager.nodes.note_stored(change);
     }
-    Ok(true)
+    Ok(())
 }
 
 /// The job that ends and stores windows.
@@ -75,6 +71,6 @@ impl PeriodicJob for MaintenanceUpkeep {
     }
 
     async fn pass(&mut self) -> LeaderResult {
-        settle(&self.0).await.map(drop)
+        settle(&self.0).await
     }
 }

@@ -16,7 +16,7 @@ use crate::chunks::manager::ChunkManager;
 use crate::chunks::stripe::Stripe;
 use crate::leader::store_failed;
 use crate::state::{self, Kv, restored};
-use dfs_proto::v1::{self, ErrorCode, NodeHello, NodeStatus};
+use dfs_proto::v1::{ErrorCode, NodeHello, NodeStatus};
 use dfs_proto::{ChunkId, FeatureLevel, FsError, FsResult, NodeId, history};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
@@ -31,17 +31,8 @@ const CHUNKS_CHECKED: usize = 4096;
 const REFUSALS_MAX: usize = 64;
 const REFUSAL_SHOWN: Duration = Duration::from_secs(10);
 
-/// What follows the hello of a daemon that is not refused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Admission {
-    Granted,
-    /// The daemon is too old to say in its hello whether it holds chunks. Its first report decides: see
-    /// [`check_report`].
-    AfterReport,
-}
-
 /// Checks an authenticated hello.
-pub fn check(manager: &ChunkManager, hello: &NodeHello, registered: bool) -> FsResult<Admission> {
+pub fn check(manager: &ChunkManager, hello: &NodeHello, registered: bool) -> FsResult<()> {
     if !hello.history.is_empty() && hello.history != manager.leader.history {
         let text = history::mismatch("chunk daemon", &hello.history, &manager.leader.history);
         let text = format!("{text}; to reuse the daemon in this cluster instead, {}", erase(hello.node));
@@ -73,24 +64,15 @@ pub fn check(manager: &ChunkManager, hello: &NodeHello, registered: bool) -> FsR
     }
 
     if registered || !hello.history.is_empty() {
-        return Ok(Admission::Granted);
+        return Ok(());
     }
 
     let restored = restored::was_restored(&cluster);
     if hello.has_served {
-        return if restored { Ok(Admission::Granted) } else { Err(unknown_chunks(hello.node)) };
+        return if restored { Ok(()) } else { Err(unknown_chunks(hello.node)) };
     }
 
-    check_replacement(manager, hello)?;
-    Ok(if hello.max_level == 0 && !restored { Admission::AfterReport } else { Admission::Granted })
-}
-
-/// Judges a part of the first report of a daemon that is admitted [`Admission::AfterReport`]. A new daemon
-/// may hold open chunks that clients sent to its predecessor's address. Anything else comes from another
-/// master.
-pub fn check_report(cluster: &v1::ClusterRow, node: u64, report: &v1::ChunkReport) -> FsResult<()> {
-    let foreign = |found: &v1::ChunkFound| found.sealed || !state::was_given(cluster, ChunkId(found.chunk));
-    if report.chunks.iter().any(foreign) { Err(unknown_chunks(node)) } else { Ok(()) }
+    check_replacement(manager, hello)
 }
 
 fn erase(node: u64) -> String {

@@ -184,12 +184,6 @@ impl Nodes {
         }
     }
 
-    /// A daemon was registered without attaching.
-    pub fn add(&self, row: NodeRow) {
-        let now = self.clock.boot();
-        self.table().nodes.entry(NodeId(row.node)).or_insert_with(|| Node::new(row, now, self.dead_after));
-    }
-
     /// Attaches a daemon's new stream, which replaces any older one.
     pub fn attach(&self, row: NodeRow, instance: u64, max_level: FeatureLevel) -> Attached {
         let now = self.clock.boot();
@@ -536,11 +530,6 @@ impl Nodes {
     /// The ids and the addresses of those of these daemons that are registered, in the same order.
     pub fn addresses(&self, nodes: &[NodeId]) -> (Vec<u64>, Vec<String>) {
         nodes.iter().filter_map(|node| Some((node.get(), self.address(*node)?))).unzip()
-    }
-
-    /// Whether a daemon supported a feature level when it last attached to this leader.
-    pub fn supports(&self, node: NodeId, level: FeatureLevel) -> bool {
-        self.table().nodes.get(&node).is_some_and(|node| node.max_level >= level)
     }
 
     /// Sets whether a daemon is being drained.

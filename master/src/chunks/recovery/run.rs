@@ -182,7 +182,7 @@ impl SpaceRecovery {
         let began = manager.now();
         let urgent = manager.rewrites.urgent().ids();
         let current_key = manager.current_key();
-        let counts = dead_bytes::counts_dead_bytes(manager);
+        let counts = dead_bytes::counts_dead_bytes();
         let held_below = ledger::held_below(&*kv)?;
 
         let mut survey = Survey::default();

@@ -7,10 +7,10 @@ use crate::leader::LeaderResult;
 use crate::state;
 use crate::state::forms::ceiling::Ceiling;
 use crate::state::kv::Tx;
+use dfs_proto::ChunkId;
 use dfs_proto::limits::WISHES_PER_COMMAND;
 use dfs_proto::v1::Wish;
 use dfs_proto::v1::chunk_state::Phase;
-use dfs_proto::{ChunkId, FeatureLevel};
 use std::time::Duration;
 
 const PAGE: usize = 2048;
@@ -32,8 +32,6 @@ impl Sweep {
             return Ok(todo);
         }
 
-        // An older master's fsck would report the lower factor as a fault.
-        let may_lower = manager.leader.master.level()? >= FeatureLevel::V7;
         let kv = manager.kv();
         let ceiling = Ceiling::read(&Tx::new(&*kv))?;
         let page = state::chunks(&*kv, ChunkId(self.after), PAGE)?;
@@ -48,7 +46,7 @@ impl Sweep {
             if chunk.form().width() > ceiling.fragments {
                 manager.conversions.queue().reexamine(id);
             }
-            if !may_lower || chunk.wanted_replicas <= ceiling.replicas || chunk.committed == 0 {
+            if chunk.wanted_replicas <= ceiling.replicas || chunk.committed == 0 {
                 continue;
             }
 

@@ -6,14 +6,13 @@ use super::{TierState, change, marker};
 use crate::chunks::manager::ChunkManager;
 use crate::encryption::{WrappingKey, random_key};
 use crate::leader::LeaderResult;
-use crate::state::feature_level;
 use crate::state::forms::tiers;
 use bytes::Bytes;
 use dfs_bucket::{Bucket, Policies};
-use dfs_proto::storage::{FEATURE, TIERS_MAX, check_tier_name};
+use dfs_proto::storage::{TIERS_MAX, check_tier_name};
 use dfs_proto::v1::tier_command::Action;
 use dfs_proto::v1::{BucketLocation, ChangeTierReply, ErrorCode, TierCommand, TierRow, TiersRow};
-use dfs_proto::{FeatureLevel, FsError, FsResult};
+use dfs_proto::{FsError, FsResult};
 use prost::Message;
 use std::time::Duration;
 
@@ -29,7 +28,6 @@ pub async fn run(
     upkeep: &UpkeepStates,
     command: TierCommand,
 ) -> LeaderResult<ChangeTierReply> {
-    feature_level::require(manager.leader.master.level()?, FeatureLevel::V6, FEATURE)?;
     let name = check_tier_name(&command.name).map_err(invalid)?;
     let row = tiers::read(&*manager.kv())?;
     let known = row
@@ -95,9 +93,6 @@ async fn add(manager: &ChunkManager, command: TierCommand, warnings: &mut Vec<St
 
     let old_connection = known.and_then(|tier| tier.connection.clone()).unwrap_or_default();
     let stored_connection = old_connection.clone().updated(command.connection.unwrap_or_default());
-    if stored_connection.is_some() {
-        feature_level::require(master.level()?, FeatureLevel::V7, "a CA file or virtual-host addressing")?;
-    }
     let connection = stored_connection.clone().unwrap_or_default();
     connection.check(&location).map_err(invalid)?;
 

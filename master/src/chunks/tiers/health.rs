@@ -53,7 +53,7 @@ pub fn daemon_failure(manager: &ChunkManager, tier: u32) -> Option<DaemonFailure
     Some(DaemonFailure { text, is_total: failing.len() == reports.len() })
 }
 
-/// Whether a daemon still reads the bucket that the leader cannot reach. Release 0.2.0 reports no tier.
+/// Whether a daemon still reads the bucket that the leader cannot reach.
 fn is_only_leader_cut_off(manager: &ChunkManager, tier: u32) -> bool {
     let failing_since = manager.tiers.with(tier, |state| state.failing_since);
     let is_reading = |(_, report): &(NodeId, TierReport)| report.tier == tier && report.error.is_empty();

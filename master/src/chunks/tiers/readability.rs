@@ -46,7 +46,7 @@ impl Readability {
         self.reports.insert(node, reports.to_vec());
     }
 
-    /// Every daemon that has sent a heartbeat, with its report on a tier. Release 0.2.0 reports nothing.
+    /// Every daemon that has sent a heartbeat, with its report on a tier.
     pub fn reports(&self, tier: u32) -> impl Iterator<Item = (NodeId, Option<&TierReport>)> {
         self.reports.iter().map(move |(node, all)| (*node, all.iter().find(|report| report.tier == tier)))
     }

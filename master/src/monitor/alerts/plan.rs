@@ -27,8 +27,6 @@ const REPEAT_MS: u64 = 3_600_000;
 const ALERTS_MAX: usize = 32;
 /// The most protections, and the most alerts with an effect.
 const ROWS_MAX: usize = 1024;
-/// Below level 7: the snapshots of all alerts.
-const ROOT_SNAPSHOTS_MAX: usize = 16;
 
 /// An author's budget, once with snapshots and once without: the directories, the occasions under a quota,
 /// and the occasions on which a directory that it has already hit is protected again.
@@ -63,8 +61,6 @@ pub struct Incident {
     pub snapshot_name: String,
     /// The identity has a directory of its own. Its uids and addresses count as one author.
     pub is_confined: bool,
-    /// The cluster is at level 7 or above.
-    pub is_scoped: bool,
 }
 
 impl Incident {
@@ -87,7 +83,7 @@ impl Incident {
     /// The open alert that this is a part of.
     pub fn repeats(&self, row: &AlertsRow) -> Option<u64> {
         let within_ms = REPEAT_MS.min(self.budget_period_ms());
-        let is_alike = |old: &Alert| old.rule() != Rule::MassChange || row.is_scoped(old) == self.is_scoped;
+        let is_alike = |old: &Alert| old.rule() != Rule::MassChange || row.is_scoped(old);
         row.alerts.iter().rfind(|old| is_alike(old) && self.continues(old, within_ms)).map(|old| old.id)
     }
 
@@ -105,9 +101,7 @@ impl Incident {
         row.alerts.retain(|old| !displaced.contains(&old.id));
         row.protections.retain(|protection| !displaced.contains(&protection.alert));
 
-        if self.is_scoped {
-            row.first_scoped.get_or_insert(id);
-        }
+        row.first_scoped.get_or_insert(id);
         row.alerts.push(Alert { id, ..self.alert.clone() });
         Some(id)
     }
@@ -116,17 +110,12 @@ impl Incident {
     pub fn protect(&self, row: &mut AlertsRow, id: u64, areas: &[Area]) {
         let Some(at) = row.alerts.iter().position(|alert| alert.id == id) else { return };
 
-        let needs_snapshot = if self.is_scoped {
-            for area in areas {
-                let protection = self.protection(row, &row.alerts[at], area);
-                row.protections.extend(protection);
-            }
-            row.protections_of(id).any(|protection| protection.awaits_snapshot)
-        } else {
-            let existing = row.alerts.iter().filter(|old| !old.snapshot.is_empty()).count();
-            existing < ROOT_SNAPSHOTS_MAX && areas.iter().any(|area| area.needs_snapshot)
-        };
+        for area in areas {
+            let protection = self.protection(row, &row.alerts[at], area);
+            row.protections.extend(protection);
+        }
 
+        let needs_snapshot = row.protections_of(id).any(|protection| protection.awaits_snapshot);
         let alert = &mut row.alerts[at];
         if needs_snapshot && alert.snapshot.is_empty() {
             alert.snapshot.clone_from(&self.snapshot_name);
@@ -241,7 +230,7 @@ mod tests {
             until_ms: raised_ms + 72 * HOUR,
             ..Alert::default()
         };
-        Incident { alert, snapshot_name: "s".to_owned(), is_confined: false, is_scoped: true }
+        Incident { alert, snapshot_name: "s".to_owned(), is_confined: false }
     }
 
     fn area(dir: u64) -> Area {
@@ -279,20 +268,25 @@ mod tests {
 
     #[test]
     fn a_cleanup_gets_no_snapshot_and_hides_no_later_attack() {
-        for is_scoped in [false, true] {
-            let mut row = AlertsRow::default();
-            let incident = Incident { is_scoped, ..incident(0, 0) };
-            report(&mut row, &incident, Area { needs_snapshot: false, ..area(5) });
-            assert!(row.alerts[0].snapshot.is_empty());
+        let mut row = AlertsRow::default();
+        report(&mut row, &incident(0, 0), Area { needs_snapshot: false, ..area(5) });
+        assert!(row.alerts[0].snapshot.is_empty());
 
-            report(&mut row, &incident, area(5));
-            let dir = if is_scoped { InodeNo(5) } else { InodeNo::ROOT };
-            assert_eq!(awaited_snapshots(&row, &row.alerts[0]), [dir]);
-            assert_eq!((row.first_scoped.is_some(), !row.protections.is_empty()), (is_scoped, is_scoped));
+        report(&mut row, &incident(0, 0), area(5));
+        assert_eq!(awaited_snapshots(&row, &row.alerts[0]), [InodeNo(5)]);
 
-            settle_snapshot(&mut row, 1, dir, true);
-            assert!(row.alerts[0].snapshot_taken && awaited_snapshots(&row, &row.alerts[0]).is_empty());
-        }
+        settle_snapshot(&mut row, 1, InodeNo(5), true);
+        assert!(row.alerts[0].snapshot_taken && awaited_snapshots(&row, &row.alerts[0]).is_empty());
+    }
+
+    #[test]
+    fn an_alert_from_below_level_7_gets_its_snapshot_of_the_root() {
+        let alert = Alert { id: 1, snapshot: "s".to_owned(), ..incident(0, 0).alert };
+        let mut row = AlertsRow { alerts: vec![alert], ..AlertsRow::default() };
+        assert_eq!(awaited_snapshots(&row, &row.alerts[0]), [InodeNo::ROOT]);
+
+        settle_snapshot(&mut row, 1, InodeNo::ROOT, true);
+        assert!(row.alerts[0].snapshot_taken && awaited_snapshots(&row, &row.alerts[0]).is_empty());
     }
 
     #[test]
@@ -308,12 +302,15 @@ mod tests {
     fn a_flood_of_alerts_is_bounded_and_displaces_no_snapshot() {
         let mut row = AlertsRow::default();
         for uid in 0..100 {
-            report(&mut row, &Incident { is_scoped: false, ..incident(uid, 0) }, area(5));
+            let incident = incident(uid, 0);
+            let id = incident.insert(&mut row).unwrap();
+            let areas = if uid < 16 { vec![area(5)] } else { Vec::new() };
+            incident.protect(&mut row, id, &areas);
         }
 
         let with_snapshot = row.alerts.iter().filter(|alert| !alert.snapshot.is_empty());
         assert!(with_snapshot.map(|alert| alert.id).eq(1..=16));
-        assert_eq!(row.alerts.len(), ALERTS_MAX + ROOT_SNAPSHOTS_MAX);
+        assert_eq!(row.alerts.len(), ALERTS_MAX + 16);
     }
 
     #[test]

@@ -13,7 +13,7 @@ use crate::state::kv::{Tx, at_one_moment};
 use dfs_proto::monitor::{alerts, chain};
 use dfs_proto::v1::alert::Rule;
 use dfs_proto::v1::{self, Alert, AlertsRow, ErrorCode, Timestamp, audit_step, tree_change};
-use dfs_proto::{FeatureLevel, FsError, InodeNo};
+use dfs_proto::{FsError, InodeNo};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -77,7 +77,6 @@ impl Monitor {
             // No client can take a random name in advance.
             snapshot_name: alerts::snapshot_name(self.master.env.random()),
             is_confined: survey.is_confined(),
-            is_scoped: self.master.level()? >= FeatureLevel::V7,
         };
 
         let row = read::alerts(&*kv)?;

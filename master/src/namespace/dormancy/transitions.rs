@@ -9,7 +9,7 @@ use crate::namespace::state::Namespace;
 use crate::namespace::tables::SessionTables;
 use dfs_proto::v1::dormancy_step::{Begin, Contest, Op};
 use dfs_proto::v1::{DormancyStep, DormantRow, InodeSpan, LockSpan, Predecessor, system};
-use dfs_proto::{FeatureLevel, InodeNo, SessionId};
+use dfs_proto::{InodeNo, SessionId};
 use futures::future::try_join_all;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,7 +24,8 @@ impl SessionTables {
     fn dormant_row(&self, id: SessionId, next_ino: u64, now: Duration) -> Option<DormantRow> {
         let session = self.sessions.get(&id).filter(|session| !session.evicted)?;
         let is_known = !self.is_unclaimed(id);
-        if is_known && !session.survives_outages() {
+        let has_never_attached = is_known && session.max_level.is_none();
+        if has_never_attached {
             return None;
         }
 
@@ -121,7 +122,7 @@ impl Namespace {
     pub(in crate::namespace) fn begin_dormancy(&self, id: SessionId) -> Option<system::Op> {
         let master = &self.leader.master;
         let cluster = master.cluster().ok()?;
-        if FeatureLevel::of(cluster.format) < FeatureLevel::V7 || master.settings.dormant.is_zero() {
+        if master.settings.dormant.is_zero() {
             return None;
         }
 

@@ -13,7 +13,6 @@ use super::confinement::mirrors;
 use super::leases::table::Kind;
 use super::link::{SessionLink, not_opened, opened};
 use super::opens::{Access, Ticket};
-use super::quotas;
 use super::reply::{Answered, Done, Shown, failed, leased, lock_was_lost, not_understood, reply};
 use super::write_grants::Effects;
 use crate::chunks::allocate::place;
@@ -231,7 +230,6 @@ async fn try_mutate(
 
     let opening = creating.is_some();
     let linking = matches!(mutation.op, Some(mutation::Op::Link(_)));
-    let restoring = quotas::directory_of_old_restore(&link, &mutation);
     let command = Box::new(Command {
         session: link.session.get(),
         seq,
@@ -256,9 +254,6 @@ async fn try_mutate(
 
     if let Some(ino) = committing {
         link.quorum_retries.limit(ino, &mut answer, link.namespace.now());
-    }
-    if let Some(dir) = restoring {
-        quotas::stop_old_restore(&link, dir, &mut answer);
     }
     effects.applied(&link, &answer);
     settle(&link, &answer, creating, linking);

@@ -5,16 +5,11 @@ use crate::namespace::link::SessionLink;
 use crate::state::access::trash_viewer;
 use dfs_proto::tree::PURGE_MAX;
 use dfs_proto::v1::{self, Cred, mutation, tree_change};
-use dfs_proto::{FeatureLevel, FsResult, InodeNo};
+use dfs_proto::{FsResult, InodeNo};
 
-/// Drops the entries that the caller cannot list from a purge, and below level 7 the mark from an unlink.
+/// Drops the entries that the caller cannot list from a purge.
 pub fn restrict(link: &SessionLink, cred: &Cred, mutation: &mut v1::Mutation) -> FsResult<()> {
     match &mut mutation.op {
-        Some(mutation::Op::Unlink(unlink))
-            if unlink.removal.is_some() && !link.has_level(FeatureLevel::V7)? =>
-        {
-            unlink.removal = None;
-        }
         // The state machine refuses a longer list.
         Some(mutation::Op::Tree(v1::TreeChange { op: Some(tree_change::Op::PurgeTrash(purge)), .. }))
             if purge.keys.len() <= PURGE_MAX && !cred.is_root() =>

@@ -29,14 +29,13 @@ const IDLE: Duration = Duration::from_secs(10);
 const OWNER_DIRECTORIES_MAX: usize = 64;
 const OWNERS_MAX: usize = 256;
 
-/// The size of a new reservation. None: too little is left. `has_window`: the client obeys write windows.
-pub fn size_for(unreserved: Limited, has_window: bool) -> Option<Limited> {
+/// The size of a new reservation. None: too little is left.
+pub fn size_for(unreserved: Limited) -> Option<Limited> {
     let mut size = [None; 2];
     for unit in [BYTES, NAMES] {
         let Some(left) = unreserved[unit] else { continue };
-        let (share, least) =
-            if has_window { (left / SHARE[unit], SMALLEST[unit]) } else { (left, FULL[unit]) };
-        if share < least {
+        let share = left / SHARE[unit];
+        if share < SMALLEST[unit] {
             return None;
         }
         size[unit] = Some(share.min(FULL[unit]));
@@ -221,17 +220,16 @@ mod tests {
     const SESSION: SessionId = SessionId(1);
     const HOME: QuotaId = (InodeNo(2), Account::All);
 
-    fn writers_admitted(bytes: u64, has_window: bool) -> usize {
-        let next = |left: &u64| Some(left - size_for([Some(*left), None], has_window)?[BYTES]?);
+    fn writers_admitted(bytes: u64) -> usize {
+        let next = |left: &u64| Some(left - size_for([Some(*left), None])?[BYTES]?);
         std::iter::successors(Some(bytes), next).count() - 1
     }
 
     #[test]
     fn windows_let_many_writers_share_a_small_quota() {
-        assert_eq!(writers_admitted(1 << 30, false), 3);
-        assert_eq!(writers_admitted(1 << 30, true), 32);
-        assert_eq!(writers_admitted(16 << 20, true), 1);
-        assert_eq!(size_for([Some(1 << 40), Some(255)], true), None);
+        assert_eq!(writers_admitted(1 << 30), 32);
+        assert_eq!(writers_admitted(16 << 20), 1);
+        assert_eq!(size_for([Some(1 << 40), Some(255)]), None);
     }
 
     #[test]

@@ -31,8 +31,7 @@ pub fn may_buffer(link: &SessionLink, ino: InodeNo) -> bool {
     let is_reserved = reserve(&mut ledger, link, &above.limits);
     // Any user of a client can create files under its lease, and root can give them away.
     let tracks_owners = |dir: &InodeNo| {
-        link.has_window
-            && ledger.reservations.writers.entry(link.session).or_default().add_owner_directory(*dir)
+        ledger.reservations.writers.entry(link.session).or_default().add_owner_directory(*dir)
     };
     is_reserved && above.owner_directories.iter().all(tracks_owners)
 }
@@ -52,8 +51,7 @@ fn reserve(ledger: &mut Ledger, link: &SessionLink, limits: &[Limit]) -> bool {
             continue;
         };
 
-        let size =
-            table::size_for(unreserved, link.has_window).filter(|_| !ledger.exhausted.contains_key(&id));
+        let size = table::size_for(unreserved).filter(|_| !ledger.exhausted.contains_key(&id));
         match (ledger.reservations.get(link.session, id), size) {
             (Some(held), _) => has_all &= !held.is_ending,
             (None, Some(size)) => new.push((id, size)),

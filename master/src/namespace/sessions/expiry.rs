@@ -105,7 +105,7 @@ fn remedy_slow_recalls(namespace: &Namespace, watched: Duration, now: Duration) 
         let recall = SlowRecall {
             waited: now - since,
             watched,
-            is_revocable: session.survives_outages(),
+            is_revocable: session.max_level.is_some(),
             waits_for_daemons: daemons_are_away && tables.leases.held(id, ino) == Some(Kind::Write),
         };
 

@@ -71,9 +71,4 @@ impl Session {
     pub fn is_attachable(&self) -> bool {
         !self.closing && !self.fenced
     }
-
-    /// Whether its client is known to inherit from a dormant session, and to understand a revoked lease.
-    pub fn survives_outages(&self) -> bool {
-        self.max_level >= Some(FeatureLevel::V7)
-    }
 }

@@ -21,7 +21,7 @@ pub struct SlowRecall {
     pub waited: Duration,
     /// How long the leader has been looking at recalls, which it suspends after an election or a pause.
     pub watched: Duration,
-    /// The client understands a revocation.
+    /// The client has attached to this leader, so it can be told of a revocation.
     pub is_revocable: bool,
     /// It is a write lease, and too few chunk daemons respond to store anything.
     pub waits_for_daemons: bool,

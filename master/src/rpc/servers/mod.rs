@@ -43,8 +43,8 @@ impl Maintenance for AdminService {
             )));
         }
 
-        let survives_elections = maintenance::set(&term.chunks, NodeId(node), seconds).await?;
-        Ok(Response::new(SetMaintenanceReply { survives_elections }))
+        maintenance::set(&term.chunks, NodeId(node), seconds).await?;
+        Ok(Response::new(SetMaintenanceReply { survives_elections: true }))
     }
 
     async fn check_stop(

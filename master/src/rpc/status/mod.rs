@@ -138,7 +138,7 @@ pub(super) fn add_levels_and_clocks(
     reply.level = level.get();
     reply.max_level = FeatureLevel::NEWEST.get();
     if level < FeatureLevel::NEWEST {
-        reply.upgrade_blockers = upgrade::blockers(&term.leader, || term.chunks.daemons());
+        reply.upgrade_blockers = upgrade::blockers(&term.leader, &peers(term));
     }
     reply.history.clone_from(&term.leader.history);
     reply.masters.iter_mut().for_each(|master| term.leader.upgrades.annotate(master));
@@ -315,6 +315,13 @@ pub(super) fn sessions(term: &Subsystems, wanted: impl Fn(&Session) -> bool) -> 
             clock_offset_ms: session.clock_offset_ms,
         });
     status.collect()
+}
+
+/// The chunk daemons and clients that an upgrade must not leave behind.
+pub(super) fn peers(term: &Subsystems) -> upgrade::Peers {
+    let mut clients = sessions(term, |_| true);
+    clients.extend(dormant_sessions(term));
+    upgrade::Peers { daemons: term.chunks.daemons(), clients }
 }
 
 pub(super) fn dormant_sessions(term: &Subsystems) -> Vec<SessionStatus> {

@@ -66,15 +66,11 @@ fn a_gated_command_changes_nothing_until_the_level_is_raised_and_the_level_never
 }
 
 #[test]
-fn a_client_is_refused_only_while_a_feature_that_it_lacks_is_in_use() {
+fn a_requirement_for_clients_is_stored_until_it_is_lifted() {
     let w = started_at(FeatureLevel::V2);
-    let check = |client| feature_level::check_client(&cluster_row(&w.kv).unwrap().unwrap(), client);
-    assert_eq!(check(FeatureLevel::V1), Ok(()));
-    assert_eq!(run_at(&w, FeatureLevel::V2, requirement(2)), None);
-    assert!(check(FeatureLevel::V1).unwrap_err().message.contains("uses a test feature"));
-    assert_eq!(check(FeatureLevel::V2), Ok(()));
-    assert_eq!(run_at(&w, FeatureLevel::V2, requirement(0)), None);
-    assert_eq!(check(FeatureLevel::V1), Ok(()));
+    let required = || cluster_row(&w.kv).unwrap().unwrap().client_features.len();
+    assert_eq!((run_at(&w, FeatureLevel::V2, requirement(2)), required()), (None, 1));
+    assert_eq!((run_at(&w, FeatureLevel::V2, requirement(0)), required()), (None, 0));
 }
 
 #[test]

@@ -22,8 +22,6 @@ pub struct Limit {
     pub quota: Quota,
     /// With xattrs and open orphans.
     pub usage: Usage,
-    /// Without them.
-    pub named: Usage,
     /// How many names the inode has below `dir`.
     pub names: u64,
 }
@@ -32,8 +30,7 @@ impl Limit {
     fn new(dir: InodeNo, account: Account, quota: Quota, totals: Totals) -> Self {
         let bytes = saturate(totals.used_bytes());
         let files = saturate(totals.files + totals.unnamed_files);
-        let named = totals.to_usage();
-        Self { dir, account, quota, usage: Usage { bytes, files, ..named }, named, names: 1 }
+        Self { dir, account, quota, usage: Usage { bytes, files, ..totals.to_usage() }, names: 1 }
     }
 
     #[must_use]

@@ -12,9 +12,6 @@
 //!
 //! Only the reader measures time, with its monotonic clock, and only while the bucket has its own claim for
 //! the others to answer. `run.rs` reads and writes.
-//!
-//! Below feature level 7 the leader's own claim stays in its memory. Other clusters then show only by their
-//! backups.
 
 use super::store::Claims;
 use dfs_env::defect::{self, Defect};
@@ -50,8 +47,6 @@ pub struct Site {
     pub data_directory: String,
     pub masters: Vec<String>,
     pub daemons: Daemons,
-    /// Whether the feature level has claims.
-    pub writes_claims: bool,
     /// By the cluster's clock. It is used only if no claim has a measurement.
     pub since_restore: Option<Duration>,
 }
@@ -194,7 +189,7 @@ fn is_predecessor(id: u64, claim: &TierClaim, owners: &[u64], site: &Site) -> bo
     } else {
         claim.masters.contains(&site.leader)
     };
-    site.writes_claims && is_same_site && owners.contains(last)
+    is_same_site && owners.contains(last)
 }
 
 /// What one leader knows of the claims on one tier. Times are since boot.
@@ -215,11 +210,9 @@ pub struct Watch {
     replaced_owner: Option<u64>,
     /// The time of the newest known backup of those owners.
     earlier_backups_until_ms: u64,
-    /// The same for owners that this cluster has never had.
-    foreign_backups_until_ms: u64,
 
     others: BTreeMap<u64, Other>,
-    /// The owners that are shared with the original. It may have no claim: 0.2.0 writes none.
+    /// The owners that are shared with the original. It may have no claim: it may be below level 7.
     inherited_owners: Vec<u64>,
     inherited_for: Duration,
 
@@ -238,10 +231,6 @@ pub struct Watch {
 impl Watch {
     pub const fn id(&self) -> Option<u64> {
         self.id
-    }
-
-    pub const fn writes_claims(&self) -> bool {
-        self.site.writes_claims
     }
 
     /// Takes in a reading that began at `now`.
@@ -274,7 +263,7 @@ impl Watch {
 
     /// Takes in this leader's own claim. If a clone of this very process has written it, the clone keeps it.
     pub fn observe_own(&mut self, found: Option<&TierClaim>) {
-        if self.writes_claims() && found != self.stored.as_ref() {
+        if found != self.stored.as_ref() {
             self.stored = None;
         }
         if found.is_some_and(|claim| !claim.owners.is_empty() && !self.nonces.contains(&claim.nonce)) {
@@ -304,12 +293,6 @@ impl Watch {
                 is_copy |= self.replaced_owner == Some(backup.owner);
                 self.earlier_backups_until_ms = self.earlier_backups_until_ms.max(backup.taken_ms);
                 self.inherit(self.earlier_owners.clone());
-            }
-
-            let is_foreign = !self.writes_claims() && !self.owners.contains(&backup.owner);
-            if is_foreign && backup.taken_ms > self.foreign_backups_until_ms {
-                self.foreign_backups_until_ms = backup.taken_ms;
-                self.inherit(self.owners.clone());
             }
         }
         is_copy
@@ -346,10 +329,8 @@ impl Watch {
         self.earlier_owners = lineage(tier);
         self.replaced_owner = Some(tier.owner);
         self.earlier_backups_until_ms = tier.backups.last().map_or(0, |backup| backup.taken_ms);
-        self.foreign_backups_until_ms =
-            self.earlier_backups_until_ms.saturating_sub(ESTABLISHED_LEASE.as_secs() * 1000);
 
-        let lacks_measurement = !self.writes_claims() || self.others.is_empty();
+        let lacks_measurement = self.others.is_empty();
         if let Some(age) = self.site.since_restore.filter(|age| lacks_measurement && *age < ESTABLISHED_LEASE)
         {
             // A tier that has just been added has no former owner, and nothing to inherit.
@@ -503,13 +484,6 @@ impl Watch {
         original.filter(|_| is_in_doubt).map(Other::leader)
     }
 
-    /// Without claims, a restore cannot skip the backups of cloned masters. So masters that have not seen
-    /// their daemons take only requested ones.
-    pub const fn follows_backup_schedule(&self) -> bool {
-        let Daemons { attached, registered } = self.site.daemons;
-        self.writes_claims() || self.is_confirmed || attached > 0 || registered == 0
-    }
-
     /// The leader of another running cluster.
     pub fn running_copy(&self, must_be_established: bool) -> Option<String> {
         let mut running = self.copies().filter(|other| other.is_running());
@@ -553,7 +527,7 @@ impl Watch {
             let owners = gone.claim.owners.iter().copied().filter(is_private).collect();
             Some(Leftover { claim: *id, owners, may_delete_objects })
         };
-        self.others.iter().find_map(leftover).filter(|_| self.is_established() && self.writes_claims())
+        self.others.iter().find_map(leftover).filter(|_| self.is_established())
     }
 
     pub fn keep_leftover(&mut self, claim: u64) {

@@ -11,7 +11,7 @@ use crate::leader::{LeaderResult, NotLeading};
 use crate::state::forms::tiers;
 use crate::state::restored;
 use dfs_proto::v1::{ErrorCode, TierRow};
-use dfs_proto::{FeatureLevel, FsError, FsResult, NodeId};
+use dfs_proto::{FsError, FsResult, NodeId};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
@@ -103,9 +103,7 @@ impl Claimant {
     async fn write(&self, manager: &ChunkManager, store: &ClaimStore<'_>) -> FsResult<()> {
         let id = self.with(|watch| watch.id()).expect("a reading in this turn has drawn one");
         let claim = self.with(|watch| watch.begin_write(unique_number(manager), manager.now()));
-        if self.with(|watch| watch.writes_claims()) {
-            store.write(self.tier, id, &claim).await?;
-        }
+        store.write(self.tier, id, &claim).await?;
         self.with(|watch| watch.end_write(claim, manager.now()));
         Ok(())
     }
@@ -206,7 +204,6 @@ fn site(manager: &ChunkManager) -> FsResult<Site> {
         data_directory: master.settings.data.display().to_string(),
         masters: peers.map(|member| member.address).collect(),
         daemons,
-        writes_claims: master.level()? >= FeatureLevel::V7,
         since_restore: restored_s.map(|seconds| age(seconds * 1000)),
     })
 }

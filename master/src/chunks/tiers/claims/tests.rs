@@ -40,13 +40,8 @@ struct World {
 impl World {
     fn start() -> (Self, Leader) {
         let daemons = Daemons { attached: 2, registered: 3 };
-        let site = Site {
-            leader: "a".to_owned(),
-            masters: vec!["peer".to_owned()],
-            daemons,
-            writes_claims: true,
-            ..Site::default()
-        };
+        let site =
+            Site { leader: "a".to_owned(), masters: vec!["peer".to_owned()], daemons, ..Site::default() };
         let row = TierRow { owner: SHARED, ..TierRow::default() };
         let mut original = Leader { watch: Watch::default(), row, site };
 
@@ -73,7 +68,7 @@ impl World {
         if watch.is_write_due(self.now) {
             let claim = watch.begin_write(self.last_number, self.now);
             if !self.is_full {
-                self.claims.extend(site.writes_claims.then(|| (watch.id().unwrap(), claim.clone())));
+                self.claims.insert(watch.id().unwrap(), claim.clone());
                 watch.end_write(claim, self.now);
             }
         }
@@ -307,10 +302,9 @@ fn a_cluster_without_a_claim_is_noticed_by_its_backups() {
 }
 
 #[test]
-fn below_level_7_a_recent_restore_or_a_foreign_backup_defers_deletion() {
+fn without_any_claim_a_recent_restore_defers_deletion() {
     let (mut world, mut original) = World::start();
     world.claims.clear();
-    original.site.writes_claims = false;
     original.site.since_restore = Some(Duration::from_secs(WEEK_S - 100));
 
     let mut next = original.next_at("a");
@@ -318,10 +312,4 @@ fn below_level_7_a_recent_restore_or_a_foreign_backup_defers_deletion() {
     assert!(matches!(world.delete_shared(&mut next), Err(Wait::Original { .. })));
     world.run(20, [&mut next]);
     assert_eq!(world.delete_shared(&mut next), Ok(()));
-
-    assert!(!next.watch.observe_backups(&[TierBackup { owner: 999, taken_ms: 5, ..TierBackup::default() }]));
-    next.site.writes_claims = true;
-    world.run(15, [&mut next]);
-    assert!(matches!(world.delete_shared(&mut next), Err(Wait::Original { .. })));
-    assert_eq!(world.claims.len(), 1, "the upgrade publishes the claim");
 }

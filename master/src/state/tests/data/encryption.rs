@@ -51,7 +51,7 @@ fn a_keyring_follows_its_predecessor_keeps_the_current_key_and_excludes_old_clie
     }
 
     let cluster = cluster_row(&w.kv).unwrap().unwrap();
-    assert_eq!(code(feature_level::check_client(&cluster, FeatureLevel::V2)), ErrorCode::ErrorVersion);
+    assert_eq!(cluster.client_features[0].level, FeatureLevel::V3.get());
     assert_eq!(w.alloc(1)[0].key, Some(v1::DataKey { id: 1, ..Default::default() }), "no secret is stored");
     set_keys(&w, 2, &[1, 2]).unwrap();
     w.check();

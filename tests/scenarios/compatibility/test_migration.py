@@ -1,0 +1,91 @@
+"""A leader migrates a cluster below level 7 before it serves. `stored_data` has this for every fixture."""
+
+import shutil
+from collections import Counter
+
+import pytest
+
+from harness import manifest
+from harness.basics import ROOT, refused, run
+from harness.loopback import Cluster
+
+from .stored_data import MASTERS, Fixture, verify
+
+pytestmark = pytest.mark.needs("xz")
+
+
+def unpack(sandbox, name):
+    fixture = Fixture(sandbox, ROOT / f"tests/fixtures/{name}.tar.xz")
+    return fixture.cluster(MASTERS), fixture.tree
+
+
+def recorded_levels(cluster):
+    return {(cluster.data(name) / "IDENTITY").read_text().splitlines()[0] for name in cluster.masters}
+
+
+def wait_refused(cluster, text):
+    cluster.wait_for(text, lambda: text in cluster.dfs("--timeout", 2, "status", check=False).stderr)
+
+
+def backups(cluster):
+    return [path for name in cluster.masters for path in cluster.data(name).glob("before-migration/*")]
+
+
+def test_it_waits_for_every_master_and_for_a_backup_and_survives_a_crash(sandbox):
+    cluster, tree = unpack(sandbox, "level-4")
+    obstacles = [cluster.data(name) / "before-migration" for name in cluster.masters]
+    for path in obstacles:
+        path.touch()
+
+    cluster.start("master-1", "master-2", *cluster.chunkds)
+    wait_refused(cluster, "migrating from feature level 4 to 7: upgrade and start every master: master 3")
+    cluster.start("master-3")
+    wait_refused(cluster, "cannot write a backup first")
+    cluster.kill(*cluster.masters)
+    assert recorded_levels(cluster) == {"format = 4"}
+
+    for path in obstacles:
+        path.unlink()
+        path.mkdir()
+        (path / "level-4.backup").write_text("of an interrupted attempt")
+    cluster.start(*cluster.masters)
+    cluster.wait_replicated()
+    assert cluster.status()["level"] == 7
+    assert (cluster.data(cluster.leader()) / "before-migration").exists()
+    assert any(path.stat().st_size > 1000 for path in backups(cluster))
+    verify(cluster, tree)
+
+    # Quotas of users are new in level 7, and count the old files.
+    files = {entry["ino"]: entry for entry in tree.values() if entry["mode"][0] == "-"}
+    owners = Counter(entry["uid"] for entry in files.values())
+    report = cluster.json("du", "--by", "user", "/")
+    assert {line["uid"] for line in report if line["files"]} >= owners.keys()
+
+
+@pytest.mark.parametrize("name", ["9fe006f", "level-5"])
+def test_its_backup_restores_files_that_were_removed_afterwards(sandbox, name):
+    cluster, tree = unpack(sandbox, name)
+    cluster.up()
+    backup = shutil.copy(backups(cluster)[0], sandbox.work / "first.backup")
+    assert backups(cluster)[0].stat().st_mode & 0o077 == 0
+
+    # The fixture's own holds must not be what keeps the data.
+    for hold in cluster.status()["backups"][:-1]:
+        cluster.dfs("backup", "release", hold["backup"])
+    cluster.dfs("rm", "-r", "/data")
+    cluster.dfs("trash", "empty", "--yes")
+    cluster.dfs("gc")
+
+    cluster.stop(*cluster.masters)
+    for master in cluster.masters:
+        cluster.wipe(master)
+    cluster.configure("master-1", {"peers": None})
+    run(*cluster.command("master-1"), "restore", backup)
+    cluster.start("master-1")
+    cluster.wait_ready()
+    manifest.compare(tree, manifest.describe(cluster.mount("reader")))
+
+
+def test_no_new_cluster_begins_below_level_7(sandbox):
+    cluster = Cluster(sandbox, chunkds=0, settings={"initial_level": 6})
+    refused(2, "initial_level = 6 is not supported: remove it", *cluster.command("master-1"))
