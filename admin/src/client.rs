@@ -12,7 +12,6 @@ use dfs_proto::v1::{OverviewReply, OverviewRequest, StatusReply, StatusRequest};
 use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
-use tonic::Code;
 
 /// How often a service that makes calls asks for the current masters.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
@@ -182,12 +181,9 @@ impl Client {
         let signed_ms = self.env.clock.system_ms();
         request.sign(&Signer { key: self.key.as_ref(), now_ms: signed_ms, challenge });
 
-        match (request.send(channel).await, R::TOO_OLD) {
-            (Ok(reply), _) => Ok(Answer { reply, leader, signed_ms }),
-            (Err(source), Some(advice)) if source.code() == Code::Unimplemented => {
-                Err(Error::TooOld { leader, advice, source })
-            }
-            (Err(source), _) => Err(Error::Rpc { leader, source }),
+        match request.send(channel).await {
+            Ok(reply) => Ok(Answer { reply, leader, signed_ms }),
+            Err(source) => Err(Error::Rpc { leader, source }),
         }
     }
 }

@@ -22,9 +22,6 @@ pub enum Error {
     /// The leader refused the request, or the connection to it failed.
     #[error("{leader}: {}", describe(.source))]
     Rpc { leader: String, source: Status },
-    /// The leader does not know the request.
-    #[error("{leader}: {advice}")]
-    TooOld { leader: String, advice: &'static str, source: Status },
     /// The leader may or may not have executed the request.
     #[error("{leader}: no answer within {limit:?}")]
     NoAnswer { leader: String, limit: Duration },
@@ -37,7 +34,7 @@ impl Error {
     /// The gRPC status, if the call got that far.
     pub fn status(&self) -> Option<&Status> {
         match self {
-            Self::Rpc { source, .. } | Self::TooOld { source, .. } => Some(source),
+            Self::Rpc { source, .. } => Some(source),
             _ => None,
         }
     }

@@ -2,7 +2,6 @@
 
 use crate::signer::Signer;
 use dfs_proto::limits::MESSAGE_MAX;
-use dfs_proto::storage::backups::COMPRESSION_HEADER;
 use dfs_proto::v1;
 use dfs_proto::v1::admin_client::AdminClient;
 use dfs_proto::v1::backups_client::BackupsClient;
@@ -16,23 +15,15 @@ use dfs_proto::v1::overview_client::OverviewClient;
 use dfs_proto::v1::sharing_client::SharingClient;
 use dfs_proto::v1::trends_client::TrendsClient;
 use futures::future::BoxFuture;
-use tonic::metadata::MetadataValue;
-use tonic::service::Interceptor;
-use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
-use tonic::{Code, Status, Streaming};
+use tonic::{Status, Streaming};
 
 /// Enough for the list of all identities.
 const IDENTITIES_REPLY_MAX: usize = 512 << 20;
-const BEFORE_0_3: &str = "the leader is too old for this command: upgrade dfs-master to 0.3.0 or later";
-const NO_IDENTITIES: &str = "this master does not support identities: upgrade dfs-master";
 
 /// A message that the leader answers. Callers leave its `now_ms` and `proof` at their defaults.
 pub trait Request: Clone + Send + Sync {
     type Reply: Send;
-
-    /// What to tell the user if the leader does not know the RPC. None: general advice.
-    const TOO_OLD: Option<&'static str> = None;
 
     /// Fills in the time and the signature, if the message has them.
     fn sign(&mut self, _signer: &Signer<'_>) {}
@@ -45,17 +36,8 @@ pub fn admin(channel: Channel) -> AdminClient<Channel> {
     AdminClient::new(channel).max_decoding_message_size(MESSAGE_MAX)
 }
 
-struct AcceptCompression;
-
-impl Interceptor for AcceptCompression {
-    fn call(&mut self, mut request: tonic::Request<()>) -> Result<tonic::Request<()>, Status> {
-        request.metadata_mut().insert(COMPRESSION_HEADER, MetadataValue::from_static("zstd"));
-        Ok(request)
-    }
-}
-
-fn exports(channel: Channel) -> AdminClient<InterceptedService<Channel, AcceptCompression>> {
-    AdminClient::with_interceptor(channel, AcceptCompression).max_decoding_message_size(MESSAGE_MAX)
+fn overview(channel: Channel) -> OverviewClient<Channel> {
+    OverviewClient::new(channel).max_decoding_message_size(MESSAGE_MAX)
 }
 
 fn maintenance(channel: Channel) -> MaintenanceClient<Channel> {
@@ -91,12 +73,9 @@ macro_rules! request {
     (
         $request:ident => $reply:ty, $service:ident.$method:ident
         $(, signed |$message:pat_param| $covered:expr)?
-        $(, too_old $advice:expr)?
     ) => {
         impl Request for v1::$request {
             type Reply = $reply;
-
-            $(const TOO_OLD: Option<&'static str> = Some($advice);)?
 
             $(fn sign(&mut self, signer: &Signer<'_>) {
                 let $message = &*self;
@@ -124,22 +103,7 @@ impl Request for v1::StatusRequest {
     }
 }
 
-impl Request for v1::OverviewRequest {
-    type Reply = v1::OverviewReply;
-
-    fn send(self, channel: Channel) -> BoxFuture<'static, Result<Self::Reply, Status>> {
-        Box::pin(async move {
-            let mut client = OverviewClient::new(channel.clone()).max_decoding_message_size(MESSAGE_MAX);
-            match client.get(self).await {
-                Err(refusal) if refusal.code() == Code::Unimplemented => {
-                    let status = v1::StatusRequest { sessions: self.sessions }.send(channel).await?;
-                    Ok(status.into())
-                }
-                result => Ok(result?.into_inner()),
-            }
-        })
-    }
-}
+request!(OverviewRequest => v1::OverviewReply, overview.get);
 
 // Members and sessions.
 
@@ -148,9 +112,8 @@ request!(ChangeMasterRequest => v1::ChangeMasterReply, admin.change_master,
 request!(ChangeNodeRequest => v1::ChangeNodeReply, admin.change_node,
     signed |request| (node_purpose(request.change()), request.node));
 request!(SetMaintenanceRequest => v1::SetMaintenanceReply, maintenance.set,
-    signed |request| (format!("maintenance of node {:016x} for {} s", request.node, request.seconds), 0),
-    too_old BEFORE_0_3);
-request!(CheckStopRequest => v1::CheckStopReply, maintenance.check_stop, too_old BEFORE_0_3);
+    signed |request| (format!("maintenance of node {:016x} for {} s", request.node, request.seconds), 0));
+request!(CheckStopRequest => v1::CheckStopReply, maintenance.check_stop);
 request!(EvictRequest => v1::EvictReply, admin.evict, signed |request| ("evict", request.session));
 request!(UpgradeRequest => v1::UpgradeReply, admin.upgrade, signed |_| ("upgrade cluster", 0));
 
@@ -175,20 +138,17 @@ request!(FsckRequest => Streaming<v1::FsckReply>, admin.fsck,
     signed |request| (if request.repair { "fsck repair" } else { "fsck" }, 0));
 request!(GcRequest => v1::GcReply, admin.gc, signed |_| ("gc", 0));
 request!(KeysRequest => v1::KeysReply, admin.keys,
-    signed |request| ("keys", request.action() as u64),
-    too_old "this master is too old for encryption at rest: upgrade its dfs-master");
+    signed |request| ("keys", request.action() as u64));
 request!(ChangeTierRequest => v1::ChangeTierReply, admin.change_tier,
     signed |request| ("tier", request.command.as_ref().map_or(0, v1::TierCommand::digest)));
 
 // Backups.
 
-request!(BackupRequest => Streaming<v1::BackupPart>, exports.backup, signed |_| ("backup", 0));
-request!(BackupAndKeepRequest => Streaming<v1::BackupPart>, exports.backup_and_keep,
-    signed |request| ("backup and keep", request.keep_s),
-    too_old "this master is too old for --keep: upgrade it");
+request!(BackupRequest => Streaming<v1::BackupPart>, admin.backup, signed |_| ("backup", 0));
+request!(BackupAndKeepRequest => Streaming<v1::BackupPart>, admin.backup_and_keep,
+    signed |request| ("backup and keep", request.keep_s));
 request!(TakeBackupRequest => Streaming<v1::AutomaticBackupStatus>, backups.take,
-    signed |_| ("take backup", 0),
-    too_old "the leader is too old for automatic backups: upgrade dfs-master to 0.3.0 or later");
+    signed |_| ("take backup", 0));
 request!(ReleaseBackupRequest => v1::ReleaseBackupReply, admin.release_backup,
     signed |request| ("release backup", request.id));
 request!(ForgetNewerRequest => v1::ForgetNewerReply, admin.forget_newer, signed |_| ("forget newer", 0));
@@ -198,9 +158,8 @@ request!(ForgetNewerRequest => v1::ForgetNewerReply, admin.forget_newer, signed 
 request!(TopRequest => v1::TopReply, monitor.top, signed |_| ("top", 0));
 request!(ReadAuditRequest => Streaming<v1::AuditPage>, monitor.read_audit, signed |_| ("read audit", 0));
 request!(ListJobsRequest => v1::ListJobsReply, jobs.list,
-    signed |_| ("list jobs", 0),
-    too_old "the leader is too old to list its jobs: upgrade dfs-master to 0.3.0 or later");
-request!(TrendsRequest => v1::TrendsReply, trends.get, too_old BEFORE_0_3);
+    signed |_| ("list jobs", 0));
+request!(TrendsRequest => v1::TrendsReply, trends.get);
 request!(ListAlertsRequest => v1::AlertsRow, monitor.list_alerts, signed |_| ("list alerts", 0));
 request!(ClearAlertRequest => v1::AlertsRow, monitor.clear_alert,
     signed |request| (alert_purpose(request), request.id));
@@ -211,16 +170,14 @@ fn alert_purpose(request: &v1::ClearAlertRequest) -> &'static str {
 
 // Identities. These need a credential, so they have no signature.
 
-request!(CreateIdentityRequest => v1::Certificates, identities.create, too_old NO_IDENTITIES);
-request!(ListIdentitiesRequest => v1::ListIdentitiesReply, identities.list, too_old NO_IDENTITIES);
-request!(RevokeIdentityRequest => v1::RevokeIdentityReply, identities.revoke, too_old NO_IDENTITIES);
-request!(LockGrantRequest => v1::LockGrantReply, identities.grant_locks, too_old BEFORE_0_3);
-request!(AccessKeyRequest => v1::AccessKey, identities.get_access_key, too_old NO_IDENTITIES);
-request!(DelegateRequest => v1::DelegateReply, identities.delegate, too_old NO_IDENTITIES);
-request!(CreateJoinTokenRequest => v1::CreateJoinTokenReply, identities.create_join_token,
-    too_old NO_IDENTITIES);
-request!(ChangeAuthorityRequest => v1::ChangeAuthorityReply, identities.change_authority,
-    too_old NO_IDENTITIES);
+request!(CreateIdentityRequest => v1::Certificates, identities.create);
+request!(ListIdentitiesRequest => v1::ListIdentitiesReply, identities.list);
+request!(RevokeIdentityRequest => v1::RevokeIdentityReply, identities.revoke);
+request!(LockGrantRequest => v1::LockGrantReply, identities.grant_locks);
+request!(AccessKeyRequest => v1::AccessKey, identities.get_access_key);
+request!(DelegateRequest => v1::DelegateReply, identities.delegate);
+request!(CreateJoinTokenRequest => v1::CreateJoinTokenReply, identities.create_join_token);
+request!(ChangeAuthorityRequest => v1::ChangeAuthorityReply, identities.change_authority);
 
 // An identity's own links and keys. Without the admin role, only `Policy::Service` finds the leader.
 

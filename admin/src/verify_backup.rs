@@ -44,9 +44,6 @@ impl VerifyBackup {
 impl Request for VerifyBackup {
     type Reply = Streaming<VerifyBackupReply>;
 
-    const TOO_OLD: Option<&'static str> =
-        Some("the leader is too old to verify a backup: upgrade dfs-master to 0.3.0 or later");
-
     fn sign(&mut self, signer: &Signer<'_>) {
         self.first.proof = signer.sign("verify backup", 0);
         self.first.now_ms = signer.now_ms;

@@ -61,11 +61,7 @@ impl Attributes {
     /// The ETag of a file or directory that has no stored one.
     pub async fn etag(&self, inode: &Inode) -> FsResult<String> {
         let stored = if inode.is_file() { self.get(inode, EDITS_XATTR).await } else { Ok(None) };
-        let edits = match stored {
-            // The masters of release 0.2.0 do not know the name.
-            Err(error) if error.code == ErrorCode::ErrorInvalid => None,
-            stored => found(stored)?.flatten(),
-        };
+        let edits = found(stored)?.flatten();
         Ok(files::etag(inode.attr(), edits.as_deref()))
     }
 }

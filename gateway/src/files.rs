@@ -7,7 +7,6 @@ use crate::http::{self, Failure};
 use bytes::Bytes;
 use dfs_client::v1::SetAttr;
 use dfs_client::{Attr, ErrorCode, File, FileSystem, FsError, FsResult, Inode, TEMPORARY_PREFIX};
-use dfs_proto::FeatureLevel;
 use dfs_proto::monitor::alerts;
 use futures::StreamExt;
 use s3s::Body;
@@ -20,9 +19,6 @@ pub const FILE_MODE: u32 = 0o644;
 pub const DIR_MODE: u32 = 0o755;
 /// How the name of an unfinished upload of the console begins.
 pub const PART_PREFIX: &str = ".dfs-upload-part-";
-/// Below level 7 a file without a name counts in no quota, so an upload compares its size with the quota at
-/// each multiple of this.
-const QUOTA_STEP: u64 = 16 << 20;
 
 /// The client commits a write of this size in one piece.
 const UNDIVIDED_BYTES_MAX: u64 = 16 << 10;
@@ -71,14 +67,14 @@ pub fn is_reserved(path: &[u8]) -> bool {
 }
 
 /// Refuses a directory that its snapshots keep from being removed. Those of alerts move to its parent.
-pub async fn refuse_snapshots(fs: &FileSystem, dir: &Inode) -> FsResult<()> {
+pub async fn refuse_snapshots(dir: &Inode) -> FsResult<()> {
     if !dir.attr().has_snapshots {
         return Ok(());
     }
 
     let snapshots = dir.history().await?;
     let are_of_alerts = snapshots.iter().all(|(snapshot, _)| alerts::is_reserved(&snapshot.name));
-    if are_of_alerts && !snapshots.is_empty() && fs.feature_level() >= FeatureLevel::V7 {
+    if are_of_alerts && !snapshots.is_empty() {
         return Ok(());
     }
     Err(FsError::new(ErrorCode::ErrorNotEmpty, "it has snapshots, which must be deleted first"))
@@ -194,24 +190,17 @@ impl Permissions {
 pub struct Draft {
     pub file: File,
     pub size: u64,
-    dir: Inode,
     writes: u64,
 }
 
 impl Draft {
-    pub async fn new(dir: Inode) -> FsResult<Self> {
-        Ok(Self { file: dir.create_unnamed(FILE_MODE).await?, size: 0, dir, writes: 0 })
+    pub async fn new(dir: &Inode) -> FsResult<Self> {
+        Ok(Self { file: dir.create_unnamed(FILE_MODE).await?, size: 0, writes: 0 })
     }
 
     pub async fn append(&mut self, data: &[u8]) -> FsResult<()> {
-        let end = self.size + data.len() as u64;
-        let check_is_due = end / QUOTA_STEP > self.size / QUOTA_STEP;
-        if check_is_due && self.would_exceed_quota(end).await {
-            return Err(ErrorCode::ErrorQuota.into());
-        }
-
         self.file.write_at(self.size, data).await?;
-        self.size = end;
+        self.size += data.len() as u64;
         self.writes += u64::from(!data.is_empty());
         Ok(())
     }
@@ -234,10 +223,6 @@ impl Draft {
             self.sync().await?;
         }
         Ok(attr)
-    }
-
-    async fn would_exceed_quota(&self, size: u64) -> bool {
-        self.dir.space().await.is_ok_and(|space| space.is_quota && size > space.total_bytes)
     }
 
     /// `observe` sees each piece.

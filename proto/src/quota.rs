@@ -67,14 +67,6 @@ impl v1::AccountUsage {
     }
 }
 
-/// A master of release 0.2.0 knows no accounts, and reports on whole directories.
-impl From<v1::TreeReport> for v1::QuotaReport {
-    fn from(page: v1::TreeReport) -> Self {
-        let of_directory = |tree| v1::AccountUsage { tree: Some(tree), ..v1::AccountUsage::default() };
-        Self { next: page.next, usages: page.usages.into_iter().map(of_directory).collect() }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -7,7 +7,6 @@ use crate::error::CliError;
 use crate::{Result, json};
 use dfs_client::v1::{UpgradeReply, UpgradeRequest};
 use dfs_proto::FeatureLevel;
-use tonic::Code;
 
 #[derive(clap::Subcommand, Debug)]
 pub enum Command {
@@ -17,7 +16,7 @@ pub enum Command {
     Token(cluster_setup::Token),
     /// Join a cluster: obtain credentials, and write this machine's settings for the token's roles
     Join(cluster_setup::Join),
-    /// Raise the feature level once every master and chunk daemon supports it; older programs cannot be used
+    /// Raise the feature level once every master, chunk daemon and client supports it; older programs cannot be used
     /// afterwards
     Upgrade {
         #[command(flatten)]
@@ -35,12 +34,7 @@ pub async fn run(context: &Context, command: Command) -> Result {
 }
 
 async fn upgrade(context: &Context, key: &KeyFile) -> Result {
-    let answer = match context.signing_admin(key)?.exchange(UpgradeRequest::default()).await {
-        Err(dfs_admin::Error::Rpc { leader, source }) if source.code() == Code::Unimplemented => {
-            return Err(old_leader_error(&leader, 1));
-        }
-        result => result?,
-    };
+    let answer = context.signing_admin(key)?.exchange(UpgradeRequest::default()).await?;
 
     // An older leader reports success at its own newest level.
     let UpgradeReply { previous_level, level } = answer.reply;

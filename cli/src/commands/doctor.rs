@@ -354,14 +354,11 @@ impl Report {
 
     fn check_engines(&mut self, overview: &OverviewReply) {
         let Some(status) = &overview.status else { return };
-        // A leader of release 0.2.0 or earlier reports none.
-        let is_reported = !overview.master_engines.is_empty();
         let mut known = Vec::new();
 
         for (index, master) in status.masters.iter().enumerate() {
             let engine = match overview.master_engines.get(index) {
                 Some(engine) if !engine.is_empty() => engine.as_str(),
-                None if master.leader => "sled",
                 _ => "unknown",
             };
             known.push(format!("master {}: {engine}", master.id));
@@ -371,11 +368,8 @@ impl Report {
                     "master {} stores {} files in sled, and must rebuild them all after a power loss",
                     master.id, status.files
                 );
-                let upgrade = if is_reported { "" } else { "upgrade dfs-master, " };
-                let fix = format!(
-                    "{upgrade}set state_engine = \"fjall\" and restart it: see docs/operations/engine.md"
-                );
-                self.warn("engines", &detail, &fix);
+                let fix = "set state_engine = \"fjall\" and restart it: see docs/operations/engine.md";
+                self.warn("engines", &detail, fix);
             }
         }
         self.otherwise_ok("engines", &known.join(", "));
@@ -408,7 +402,8 @@ mod tests {
 
     fn engine_findings(files: u64, engines: &[&str]) -> Vec<Finding> {
         let masters = (1..=3).map(|id| MasterStatus { id, leader: id == 1, ..Default::default() }).collect();
-        let mut overview = OverviewReply::from(StatusReply { files, masters, ..Default::default() });
+        let mut overview = OverviewReply::default();
+        overview.status = Some(StatusReply { files, masters, ..Default::default() });
         overview.master_engines = engines.iter().map(|engine| (*engine).to_owned()).collect();
 
         let mut report = Report::default();
@@ -439,8 +434,5 @@ mod tests {
         let mixed = engine_findings(MANY_FILES, &["fjall", "sled", ""]);
         assert_eq!((mixed.len(), mixed[0].status), (1, "warning"));
         assert!(mixed[0].detail.starts_with("master 2 "));
-
-        let old_leader = engine_findings(MANY_FILES, &[]);
-        assert!(old_leader[0].fix.as_ref().unwrap().starts_with("upgrade"));
     }
 }

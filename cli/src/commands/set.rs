@@ -260,20 +260,12 @@ async fn change_inode(
         return Ok(());
     }
 
-    let too_old = |flag| CliError::Failed(format!("the leading master is too old for {flag}: upgrade it"));
     match remote.client.setattr(&remote.cred, change).await {
         Err(error)
             if change.sets_form()
                 && matches!(error.code, ErrorCode::ErrorInvalid | ErrorCode::ErrorNotSupported) =>
         {
             Err(ChangeError::EveryInode(CliError::Failed(error.message)))
-        }
-        // An older master ignores the fields that it does not know.
-        Ok(attr) if change.min_replicas.is_some_and(|wanted| wanted != attr.min_replicas) => {
-            Err(ChangeError::ThisInode(too_old("--min-replicas")))
-        }
-        Ok(attr) if change.erasure.is_some_and(|code| code.data > 0) && attr.erasure.is_none() => {
-            Err(ChangeError::EveryInode(too_old("--erasure")))
         }
         result => result.map(drop).about(format::name(path)).map_err(ChangeError::ThisInode),
     }

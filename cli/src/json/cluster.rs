@@ -372,7 +372,7 @@ pub struct Maintenance {
     pub nodes: Vec<String>,
     /// How long it lasts; 0 if it was ended.
     pub seconds: u64,
-    /// False below feature level 7.
+    /// Whether the next leader knows of it.
     pub survives_elections: bool,
 }
 

@@ -146,7 +146,7 @@ pub struct Environment {
     pub has_gateway: bool,
     /// The contents of `cluster.env`.
     pub variables: BTreeMap<&'static str, String>,
-    /// By process name. They are not in the settings files, which the programs of 9fe006f must accept.
+    /// By process name.
     pub metrics_ports: BTreeMap<String, String>,
 }
 

@@ -220,8 +220,6 @@ fn write_masters(home: &Home, shape: &Shape, open: bool, ports: &mut Ports) -> R
 
     let Shape { masters, replicas, chunk_size, tls, .. } = shape;
     let extra_settings = std::env::var("DFS_MASTER_SETTINGS").unwrap_or_default();
-    // The programs of 0.1.0 have neither authentication nor encryption.
-    let is_recent = machine::output(process::command("dfs-master")?.args(["credential", "--help"])).is_ok();
 
     let mut common = format!(
         "cluster_key_file = {}\n{}replicas = {replicas}\nchunk_size = \"{chunk_size}\"\n",
@@ -229,7 +227,7 @@ fn write_masters(home: &Home, shape: &Shape, open: bool, ports: &mut Ports) -> R
         shape.tls_line()
     );
 
-    if is_recent && !open {
+    if !open {
         for dir in ["conf", "data", "log"].map(|name| home.dir.join(name)) {
             fs::set_permissions(&dir, Permissions::from_mode(0o700)).about(dir.display())?;
         }
@@ -239,7 +237,7 @@ fn write_masters(home: &Home, shape: &Shape, open: bool, ports: &mut Ports) -> R
 
     common += if shape.encrypt { "encrypt = true\n" } else { "" };
     // Every home gets the key, so that `dfs keys enable` works later.
-    if is_recent && !extra_settings.contains("wrapping_key_") {
+    if !extra_settings.contains("wrapping_key_") {
         common += &format!("wrapping_key_file = {}\n", ensure_key_file(home, "wrapping.key")?);
     }
     if !geteuid().is_root() {

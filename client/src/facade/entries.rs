@@ -1,10 +1,10 @@
 //! Changes of a directory's entries by its handle, some of them conditional.
 
-use super::path::{self, READ, SEARCH, Target};
-use super::{FileLock, Inode, to_completion};
+use super::path::{READ, SEARCH, Target};
+use super::{Inode, to_completion};
 use bytes::Bytes;
-use dfs_proto::v1::{ErrorCode, InodeVersion, Kind, NameChange, Rename};
-use dfs_proto::{FeatureLevel, FsError, FsResult};
+use dfs_proto::FsResult;
+use dfs_proto::v1::{InodeVersion, Kind, NameChange, Rename};
 
 /// What a rename may replace.
 #[derive(Clone, Copy)]
@@ -14,8 +14,7 @@ pub enum Replacing<'i> {
     Nothing,
     /// Whatever has the name.
     Anything,
-    /// `ErrorConflict` unless the name refers to this file, as it was when its handle was made. Below feature
-    /// level 7 that is atomic only against other conditional changes.
+    /// `ErrorConflict` unless the name refers to this file, as it was when its handle was made.
     Unchanged(&'i Inode),
 }
 
@@ -95,7 +94,7 @@ impl Inode {
     }
 
     /// As [`Inode::rename`], for a copy of `original`. `ErrorConflict`: that file has been changed, renamed or
-    /// removed since its handle was made. This condition needs feature level 7.
+    /// removed since its handle was made.
     pub async fn rename_copy(
         &self,
         from: &[u8],
@@ -104,9 +103,9 @@ impl Inode {
         original: Option<&Self>,
     ) -> FsResult<()> {
         let no_replace = matches!(replacing, Replacing::Nothing);
-        let (expected, _lock) = match replacing {
-            Replacing::Unchanged(old) => self.expect(to, old).await?,
-            Replacing::Nothing | Replacing::Anything => (None, None),
+        let expected = match replacing {
+            Replacing::Unchanged(old) => Some(version_of(old)),
+            Replacing::Nothing | Replacing::Anything => None,
         };
 
         let fs = self.fs.clone();
@@ -132,27 +131,10 @@ impl Inode {
 
     /// Removes a file's name from this directory, under the condition of [`Replacing::Unchanged`].
     pub async fn unlink_unchanged(&self, name: &[u8], file: &Self) -> FsResult<()> {
-        let (expected, _lock) = self.expect(name, file).await?;
-        let Some(expected) = expected else { return self.unlink(name).await };
-
+        let expected = version_of(file);
         let fs = self.fs.clone();
         let dir = self.ino();
         let name = name.to_vec();
         to_completion(async move { fs.client.unlink_if(&fs.cred, dir, &name, expected).await }).await
-    }
-
-    /// The condition for the masters, or else a lock under which it has been checked.
-    async fn expect(&self, name: &[u8], file: &Self) -> FsResult<(Option<InodeVersion>, Option<FileLock>)> {
-        if self.fs.feature_level() >= FeatureLevel::V7 {
-            return Ok((Some(version_of(file)), None));
-        }
-
-        let lock = file.try_lock(false).await?;
-        if version_of(&self.child(name).await?) != version_of(file) {
-            lock.unlock().await?;
-            let changed = FsError::new(ErrorCode::ErrorConflict, "the file has been changed or replaced");
-            return Err(path::at(name)(changed));
-        }
-        Ok((None, Some(lock)))
     }
 }

@@ -43,10 +43,7 @@ async fn next_message<T>(answer: &mut Answer<Streaming<T>>) -> FsResult<T> {
 impl Admin {
     /// Sends a request that is safe to repeat.
     pub async fn ask<R: Request>(&self, request: R) -> FsResult<R::Reply> {
-        self.client.call(request).await.map_err(|error| match error {
-            Error::TooOld { advice, .. } => FsError::new(ErrorCode::ErrorNotSupported, advice),
-            other => other.into(),
-        })
+        Ok(self.client.call(request).await?)
     }
 
     /// Asks all known masters at once. It needs no leader.

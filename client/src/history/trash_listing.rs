@@ -6,10 +6,10 @@ use bytes::Bytes;
 use dfs_proto::v1::tree_query::Topic;
 use dfs_proto::v1::{self, Cred, TrashEntry, TrashItem, answer};
 use dfs_proto::{FsResult, InodeNo};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 /// The user's trash entries at and below a path, oldest first. They are fetched as they are read, except
-/// below feature level 7, where the first read fetches all. Set the options before that read.
+/// while a migration builds the index: then the first read fetches all. Set the options before that read.
 #[must_use]
 pub struct TrashListing {
     client: Client,
@@ -72,9 +72,9 @@ impl TrashListing {
         while self.fetched.len() < limit
             && let Some(cursor) = self.cursor.clone()
         {
-            let (mut page, is_folded) = self.fetch(cursor).await?;
+            let mut page = self.fetch(cursor).await?;
             if !page.is_ordered {
-                page = self.fetch_rest(page, is_folded).await?;
+                page = self.fetch_rest(page).await?;
             }
             self.fetched.extend(page.items);
             self.cursor = Some(page.next).filter(|next| !next.is_empty());
@@ -84,8 +84,7 @@ impl TrashListing {
         Ok(self.fetched.drain(..count).collect())
     }
 
-    /// Also returns whether the master knows the option `trees`, as those of release 0.2.0 do not.
-    async fn fetch(&self, cursor: Bytes) -> FsResult<(v1::TrashPage, bool)> {
+    async fn fetch(&self, cursor: Bytes) -> FsResult<v1::TrashPage> {
         let query = v1::TreeQuery {
             ino: InodeNo::ROOT.get(),
             topic: Topic::Trash.into(),
@@ -98,12 +97,7 @@ impl TrashListing {
         };
 
         match self.client.query_tree_page(&self.cred, &query).await? {
-            answer::Body::Trash(page) => Ok((page, true)),
-            answer::Body::Tree(report) => {
-                let item = |entry| TrashItem { entry: Some(entry), ..TrashItem::default() };
-                let items = report.trash.into_iter().map(item).collect();
-                Ok((v1::TrashPage { items, next: report.next, is_ordered: false }, false))
-            }
+            answer::Body::Trash(page) => Ok(page),
             _ => Err(dfs_proto::FsError::new(
                 v1::ErrorCode::ErrorIo,
                 "the master did not send a page of the trash",
@@ -112,9 +106,9 @@ impl TrashListing {
     }
 
     /// Completes a listing for which the masters have no index, and applies the options.
-    async fn fetch_rest(&self, mut all: v1::TrashPage, is_folded: bool) -> FsResult<v1::TrashPage> {
+    async fn fetch_rest(&self, mut all: v1::TrashPage) -> FsResult<v1::TrashPage> {
         while !all.next.is_empty() {
-            let (page, _) = self.fetch(all.next.clone()).await?;
+            let page = self.fetch(all.next.clone()).await?;
             all.items.extend(page.items);
             all.next = page.next;
         }
@@ -122,9 +116,6 @@ impl TrashListing {
         let number =
             |item: &TrashItem| item.entry.as_ref().and_then(|entry| entry.key).map_or(0, |key| key.number);
         all.items.sort_by_key(|item| std::cmp::Reverse(number(item)));
-        if self.options.trees && !is_folded {
-            fold_trees(&mut all.items);
-        }
 
         let wanted = self.options.after.saturating_add(1)..self.options.before.unwrap_or(u64::MAX);
         all.items.retain(|item| wanted.contains(&number(item)));
@@ -133,16 +124,6 @@ impl TrashListing {
         }
         Ok(all)
     }
-}
-
-/// Drops the entries whose directory was removed after them. The newest come first.
-fn fold_trees(items: &mut Vec<TrashItem>) {
-    let mut removed_later = BTreeSet::new();
-    items.retain(|item| {
-        let Some(entry) = &item.entry else { return false };
-        removed_later.insert(entry.path.clone());
-        !removed_later.contains(parent_path(&entry.path))
-    });
 }
 
 pub(super) fn parent_path(path: &[u8]) -> &[u8] {

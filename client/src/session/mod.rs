@@ -109,6 +109,7 @@ impl Session {
     }
 
     /// Ends the session cleanly, which releases its locks and opens at once. Later calls fail.
+    #[cfg(test)]
     pub async fn goodbye(&self, bound: Duration) {
         self.goodbye_until(bound, std::future::ready(())).await;
     }
@@ -155,11 +156,6 @@ impl Session {
     /// Whether the cluster has encryption at rest, as of the last keep-alive.
     pub(crate) fn encrypts(&self) -> bool {
         self.shared.encrypts.load(Ordering::Relaxed)
-    }
-
-    /// Whether new chunks get a nonce.
-    pub(crate) fn has_chunk_nonces(&self) -> bool {
-        self.level() >= dfs_proto::FeatureLevel::V7
     }
 
     /// The identity of the cluster's history.
@@ -375,18 +371,8 @@ impl Session {
     /// Submits an asynchronous operation whose outcome is certain, under write leases on every inode that it
     /// touches. The caller may acknowledge it at once. Returns its position. None: the caller must wait for
     /// the master.
-    #[must_use]
-    pub fn change_behind(
-        &self,
-        cred: &Cred,
-        change: v1::mutation::Op,
-        made: v1::Behind,
-        pending_op: PendingOp,
-    ) -> Option<QueuePosition> {
-        self.submit_async(cred, change, made, pending_op, None)
-    }
-
-    /// As [`Session::change_behind`]. With `previous_rights`, a change of mode or owner outlasts a lost
+    ///
+    /// With `previous_rights`, a change of mode or owner outlasts a lost
     /// lease.
     pub(crate) fn submit_async(
         &self,

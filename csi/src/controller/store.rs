@@ -6,7 +6,6 @@ use crate::id::Id;
 use dfs_client::v1::SetTrash;
 use dfs_client::v1::tree_change::Op;
 use dfs_client::{Admin, ClientConfig, Cred, ErrorCode, FileSystem, FsResult, Inode};
-use dfs_proto::FeatureLevel;
 use std::collections::BTreeSet;
 
 pub const VOLUMES: &str = "volumes";
@@ -36,9 +35,6 @@ impl Store {
     async fn prepare(&self) -> Result<()> {
         // Without the admin role, it fails before it has created anything.
         self.admin.alerts().await?;
-        if self.fs.feature_level() < FeatureLevel::V7 {
-            refuse!(FailedPrecondition, "the driver needs feature level 7: run `dfs cluster upgrade`");
-        }
 
         self.ensure_dir(&self.top, 0o700).await?;
         for folder in [VOLUMES, SNAPSHOTS, CREDENTIALS, DELETING] {

@@ -7,7 +7,6 @@ import { command, copyButton, copyField, offerCredential } from "./secrets.js";
 /** @import { Connection, Endpoint } from "../responses.js" */
 
 const HIDDEN = "•".repeat(16);
-const NEEDS_UPGRADE = "once an admin has raised the cluster to feature level 7";
 
 const replaceSecret = () =>
   dialog(
@@ -48,7 +47,7 @@ const revokeMount = (name) =>
   );
 
 /** @param {Connection} connection */
-function mountCard({ mounts, mount_refusal: refusal, replaceable, commands }) {
+function mountCard({ mounts, mount_refusal: refusal, commands }) {
   const rows = mounts.map((mount) => [
     mount.name,
     time(mount.created),
@@ -58,11 +57,10 @@ function mountCard({ mounts, mount_refusal: refusal, replaceable, commands }) {
     ],
   ]);
   const newest = mounts.at(-1);
-  const canCreate = replaceable && !refusal;
+  const canCreate = !refusal;
 
   let source = "Create a credential for each computer, or use the one from your admin.";
   if (refusal) source = `You cannot create a credential here: ${refusal}.`;
-  else if (!replaceable) source = `Ask an admin for a credential. You can create your own ${NEEDS_UPGRADE}.`;
 
   return card(
     "",
@@ -84,7 +82,7 @@ function mountCard({ mounts, mount_refusal: refusal, replaceable, commands }) {
 
 export async function connect() {
   const connection = await post("connect");
-  const { access_key: access, secret_key: secret, replaced, replaceable, s3, webdav, commands } = connection;
+  const { access_key: access, secret_key: secret, replaced, s3, webdav, commands } = connection;
   const keys = h("div.grid");
   const clients = h("div.stack");
   let isRevealed = false;
@@ -140,14 +138,13 @@ export async function connect() {
         {},
         h("h2", {}, "Your keys"),
         reveal,
-        replaceable && button("Replace secret", replaceSecret),
+        button("Replace secret", replaceSecret),
       ),
       h(
         "p.faint",
         {},
         "For this console, S3 and WebDAV. Copied commands contain the secret key.",
         replaced && ` It was last replaced on ${time(replaced)}.`,
-        !replaceable && ` You can replace it ${NEEDS_UPGRADE}.`,
       ),
       keys,
     ),

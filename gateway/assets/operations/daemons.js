@@ -1,7 +1,7 @@
 // The table of chunk daemons, with draining and maintenance.
 
 import { get, post } from "../api.js";
-import { badge, button, card, dialog, errorBox, field, h, notify, size, table } from "../ui.js";
+import { badge, button, card, dialog, errorBox, field, h, size, table } from "../ui.js";
 import { duration, message } from "./text.js";
 
 /** @import { Daemon, StopVerdict } from "../responses.js" */
@@ -35,8 +35,7 @@ function beginMaintenance({ id, host }) {
     }),
   ];
   return dialog(`Maintenance of ${host}`, content, "Begin", async (fields) => {
-    const { survives_elections } = await post("begin-maintenance", { id, ...fields });
-    if (!survives_elections) notify("It has begun. Below feature level 7, an election ends it.");
+    await post("begin-maintenance", { id, ...fields });
   });
 }
 

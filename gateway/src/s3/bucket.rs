@@ -12,7 +12,6 @@ use crate::http::Failure;
 use bytes::Bytes;
 use dfs_client::v1::SetAttr;
 use dfs_client::{ErrorCode, FsResult, Inode, Replacing};
-use dfs_proto::FeatureLevel;
 use dfs_proto::limits::XATTR_VALUE_MAX;
 use hyper::StatusCode;
 use s3s::{dto, xml};
@@ -128,7 +127,7 @@ pub async fn check_removable(fs: &dfs_client::FileSystem, path: &[u8]) -> std::r
     let mut pending = Vec::from_iter(fs.inode(path).await.ok().map(|top| (top, 0)));
     while let Some((dir, cookie)) = pending.pop() {
         if cookie == 0 {
-            crate::files::refuse_snapshots(fs, &dir).await?;
+            crate::files::refuse_snapshots(&dir).await?;
         }
         // The removal reports what it cannot read.
         let Ok(page) = dir.entries(cookie).await else { continue };
@@ -211,7 +210,7 @@ impl Bucket {
             return Ok(self.dir.unlink_unchanged(SETTINGS_NAME, old).await?);
         }
 
-        let draft = Draft::new(self.dir.clone()).await?;
+        let draft = Draft::new(&self.dir).await?;
         let file = draft.file.inode().await?;
         let mut stored = settings.clone();
         stored.0.insert(BIRTH_KEY.to_owned(), birth_of(&file));
@@ -281,14 +280,6 @@ impl Store<'_> {
         Ok(bucket)
     }
 
-    /// The gateways of earlier releases would ignore what this one stores.
-    pub fn require_level_7(&self) -> Result<()> {
-        if self.fs.feature_level() < FeatureLevel::V7 {
-            refuse!(NotImplemented, "This needs feature level 7: see `dfs cluster upgrade`.");
-        }
-        Ok(())
-    }
-
     /// Stores or removes one setting. `check` sees the bucket that it is applied to.
     pub async fn configure_if<D: Document>(
         &self,
@@ -313,7 +304,6 @@ impl Store<'_> {
                 return Ok(());
             }
 
-            self.require_level_7()?;
             if attempts.outcome(bucket.replace_settings(&settings).await).await?.is_some() {
                 return Ok(());
             }

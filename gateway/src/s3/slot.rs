@@ -160,7 +160,7 @@ impl Slot<'_> {
     pub async fn create_draft(&self) -> Result<Draft> {
         let ends = self.key.trim_end_matches('/').rmatch_indices('/').map(|(at, _)| at);
         for end in ends.chain([0]) {
-            match async { Draft::new(self.resolve_dir(&self.key[..end]).await?).await }.await {
+            match async { Draft::new(&self.resolve_dir(&self.key[..end]).await?).await }.await {
                 Err(error) if matches!(error.code, ErrorCode::ErrorNotFound | ErrorCode::ErrorStale) => {}
                 draft => return Ok(draft?),
             }

@@ -21,7 +21,7 @@ impl Share {
 
         let mut checksums = Checksums::of_request(&head.headers)?;
         let mtime = times::of_upload(&head.headers)?;
-        let mut draft = Draft::new(self.parent(path).await?).await?;
+        let mut draft = Draft::new(&self.parent(path).await?).await?;
         draft.append_body(body, |piece| checksums.update(piece)).await?;
         checksums.verify()?;
         check_length(&head.headers, draft.size)?;

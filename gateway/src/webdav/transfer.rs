@@ -166,7 +166,7 @@ impl Share {
     }
 
     async fn copy_file(&self, source: &Inode, to: &[u8], replace: bool) -> FsResult<()> {
-        let mut draft = Draft::new(self.fs.inode(files::parent(to)).await?).await?;
+        let mut draft = Draft::new(&self.fs.inode(files::parent(to)).await?).await?;
         draft.append_range(&source.read().await?, 0..source.attr().size).await?;
         properties::copy(source, &draft.file).await?;
         Permissions::of(source).restrict(&draft.file.inode().await?).await?;

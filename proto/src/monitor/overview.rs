@@ -1,13 +1,6 @@
-//! Builds and reads the cluster's overview.
+//! Reads the cluster's overview.
 
-use crate::v1::{DrainProgress, NodeStatus, OverviewReply, SessionStatus, StatusReply};
-
-impl From<StatusReply> for OverviewReply {
-    /// All that a leader before 0.3.0 reports.
-    fn from(status: StatusReply) -> Self {
-        Self { status: Some(status), ..Self::default() }
-    }
-}
+use crate::v1::{DrainProgress, NodeStatus, OverviewReply, SessionStatus};
 
 impl OverviewReply {
     /// The chunk daemons of the status.
@@ -22,7 +15,7 @@ impl OverviewReply {
         self.maintenance.iter().find(|window| window.node == node).map(|window| window.seconds_left)
     }
 
-    /// None: the chunk daemon is not draining, or the leader is older than 0.3.0.
+    /// None: the chunk daemon is not draining.
     #[must_use]
     pub fn drain_of(&self, node: u64) -> Option<&DrainProgress> {
         self.drains.iter().find(|drain| drain.node == node)

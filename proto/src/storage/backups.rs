@@ -8,8 +8,6 @@ use bytes::Bytes;
 use prost::Message;
 
 pub const FEATURE: &str = "an automatic backup";
-/// The request header with which the receiver of a backup accepts a compressed one.
-pub const COMPRESSION_HEADER: &str = "dfs-backup-compression";
 /// The most bytes of a backup in one message.
 pub const PART_BYTES: usize = 2 << 20;
 

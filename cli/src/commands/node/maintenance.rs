@@ -3,7 +3,7 @@
 use super::names;
 use crate::admin::{KeyFile, scan_timeout};
 use crate::context::Context;
-use crate::error::{CliError, print_error};
+use crate::error::CliError;
 use crate::{Result, arguments, format, json};
 use dfs_client::v1::{CheckStopReply, CheckStopRequest, OverviewRequest, SetMaintenanceRequest};
 use dfs_proto::limits::MAINTENANCE_MAX_S;
@@ -52,11 +52,6 @@ pub async fn set(context: &Context, args: Args) -> Result {
     for daemon in &daemons {
         let request = SetMaintenanceRequest { node: daemon.node, seconds, ..Default::default() };
         survives_elections &= admin.call(request).await?.survives_elections;
-    }
-    if !survives_elections && !args.end {
-        print_error(
-            "warning: below feature level 7 an election ends the maintenance: run `dfs cluster upgrade`",
-        );
     }
 
     let state = if args.end {

@@ -10,12 +10,8 @@ use crate::error::CliError;
 use crate::{Result, arguments, format, json};
 use dfs_client::v1::change_node_request::Change;
 use dfs_client::v1::{ChangeNodeRequest, OverviewReply, OverviewRequest};
-use dfs_proto::limits::HEARTBEAT_MS;
 use std::time::{Duration, Instant};
 
-/// Up to release 0.2.0 the leader shows the count of a daemon's last heartbeat. Only one that arrives this
-/// long after the drain began has counted the chunks that were being written then.
-const COUNT_IS_CURRENT_AFTER: Duration = Duration::from_millis(2 * HEARTBEAT_MS);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(clap::Subcommand, Debug)]
@@ -105,8 +101,8 @@ async fn change_node(context: &Context, node: &Node, change: Change) -> Result<u
     Ok(number)
 }
 
-/// The chunks that a daemon has left, `elapsed` after its drain began. None: that is not known yet.
-fn chunks_left(overview: &OverviewReply, number: u64, elapsed: Duration) -> Result<Option<u64>> {
+/// The chunks that a daemon has left. None: that is not known yet.
+fn chunks_left(overview: &OverviewReply, number: u64) -> Result<Option<u64>> {
     // One that was removed meanwhile has none either.
     let Some(node) = overview.nodes().iter().find(|node| node.node == number) else { return Ok(Some(0)) };
     if !node.draining {
@@ -114,13 +110,11 @@ fn chunks_left(overview: &OverviewReply, number: u64, elapsed: Duration) -> Resu
         return Err(CliError::Failed(format!("the drain of chunk daemon {id} was cancelled")));
     }
 
-    if let Some(drain) = overview.drain_of(number) {
-        let is_known = reported_chunks(node).is_some() || node.state == "dead";
-        return Ok(is_known.then_some(drain.chunks_left));
+    let is_known = reported_chunks(node).is_some() || node.state == "dead";
+    if !is_known {
+        return Ok(None);
     }
-
-    let seen_after = elapsed.saturating_sub(Duration::from_millis(node.last_seen_ms));
-    Ok(reported_chunks(node).filter(|chunks| *chunks > 0 || seen_after >= COUNT_IS_CURRENT_AFTER))
+    Ok(overview.drain_of(number).map(|drain| drain.chunks_left))
 }
 
 /// Waits until a daemon has no chunk left.
@@ -138,13 +132,12 @@ async fn wait_until_empty(context: &Context, number: u64, wait: Duration) -> Res
         };
 
         let drain = overview.drain_of(number);
-        let mut state = match chunks_left(&overview, number, elapsed)? {
+        let mut state = match chunks_left(&overview, number)? {
             Some(0) => return Ok(()),
             Some(left) => format!("still has {left} chunks"),
             None => "has not reported its chunks".to_owned(),
         };
-        let limit = if drain.is_some() { wait } else { wait.max(2 * COUNT_IS_CURRENT_AFTER) };
-        let is_over = elapsed >= limit;
+        let is_over = elapsed >= wait;
         if is_over {
             state += &format!(" after {wait:?}");
         }

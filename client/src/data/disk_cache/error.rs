@@ -22,8 +22,6 @@ pub(crate) enum CacheError {
     Closed,
     #[error("a checksum does not match")]
     Corrupt,
-    #[error("it needs feature level 7: run `dfs cluster upgrade`")]
-    Level,
     #[error("it takes only ciphertext, and this data is not encrypted yet")]
     Plaintext,
     #[error(transparent)]

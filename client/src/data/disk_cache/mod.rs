@@ -108,11 +108,7 @@ impl DiskCache {
     }
 
     fn current_state(&self) -> State {
-        if self.cluster.has_chunk_nonces() {
-            self.state.borrow().clone()
-        } else {
-            Err(CacheError::Level.into())
-        }
+        self.state.borrow().clone()
     }
 
     async fn opened_by(&self, deadline: Instant) -> State {

@@ -6,17 +6,12 @@ use super::*;
 use std::path::Path;
 
 struct Facts {
-    has_chunk_nonces: bool,
     encrypts: bool,
 }
 
-const PLAIN: Facts = Facts { has_chunk_nonces: true, encrypts: false };
+const PLAIN: Facts = Facts { encrypts: false };
 
 impl Cluster for Facts {
-    fn has_chunk_nonces(&self) -> bool {
-        self.has_chunk_nonces
-    }
-
     fn encrypts(&self) -> bool {
         self.encrypts
     }
@@ -109,7 +104,7 @@ async fn another_history_reads_no_chunk_and_another_cluster_purges_none() {
     for (cluster, history, encrypts, is_cached) in
         [("a", "i", false, false), ("b", "h", true, false), ("a", "h", false, true), ("a", "h", true, false)]
     {
-        let cache = open(dir.path(), scope(cluster, history), Facts { encrypts, ..PLAIN }).await;
+        let cache = open(dir.path(), scope(cluster, history), Facts { encrypts }).await;
         assert_eq!(cache.lists(&chunk(4), &(0..4)), is_cached, "{history} {encrypts}");
         cache.close().await;
     }
@@ -118,18 +113,10 @@ async fn another_history_reads_no_chunk_and_another_cluster_purges_none() {
 #[tokio::test]
 async fn an_encrypted_cluster_caches_no_chunk_from_before() {
     let dir = tempfile::tempdir().unwrap();
-    let cache = open(dir.path(), 1, Facts { encrypts: true, ..PLAIN }).await;
+    let cache = open(dir.path(), 1, Facts { encrypts: true }).await;
     cache.offer(&chunk(4), 0, &"data".into()).await;
     assert!(matches!(cache.put(&chunk(4), 0, &"data".into()).await, Err(CacheError::Plaintext)));
 
     cache.close().await;
     assert_eq!(cache.metrics.written_bytes.load(Ordering::Relaxed), 0);
-}
-
-#[tokio::test]
-async fn a_cluster_without_nonces_has_no_cache() {
-    let dir = tempfile::tempdir().unwrap();
-    let cache = start(dir.path(), 1, Facts { has_chunk_nonces: false, ..PLAIN });
-    assert!(matches!(*cache.wait_until_open().await.unwrap_err(), CacheError::Level));
-    cache.close().await;
 }

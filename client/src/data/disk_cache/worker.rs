@@ -30,8 +30,6 @@ const LOCK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// What the cache must know about its cluster.
 pub(crate) trait Cluster: Send + Sync {
-    /// Without nonces, a key could come to mean other data.
-    fn has_chunk_nonces(&self) -> bool;
     fn encrypts(&self) -> bool;
 }
 

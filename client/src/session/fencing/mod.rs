@@ -159,8 +159,8 @@ impl SessionState {
         self.doubt_names();
     }
 
-    /// The locks that a hello reclaims, and its predecessor. Locks in doubt go with the latter, because a
-    /// master below level 7 would accept them unchecked.
+    /// The locks that a hello reclaims, and its predecessor. Locks in doubt go with the latter, so that the
+    /// master checks them.
     pub fn locks_for_hello(&self) -> (Vec<v1::HeldLock>, Option<Predecessor>) {
         let mut held = self.handles.reclaim.locks();
         let locks = if self.identity.session == 0 { std::mem::take(&mut held) } else { Vec::new() };

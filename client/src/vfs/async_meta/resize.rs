@@ -8,7 +8,7 @@
 use crate::vfs::ClientState;
 use dfs_proto::limits::FILE_SIZE_MAX;
 use dfs_proto::v1::{self, Attr, Cred, Kind, mutation};
-use dfs_proto::{FeatureLevel, FsResult, InodeNo};
+use dfs_proto::{FsResult, InodeNo};
 
 /// The unit of `Attr::blocks`.
 const SECTOR: u64 = 512;
@@ -74,7 +74,6 @@ impl ClientState {
         change: &mutation::Op,
     ) -> FsResult<Option<Attr>> {
         let is_candidate = self.allows_async(cred)
-            && self.session.level() >= FeatureLevel::V2
             && self.files.is_written(ino)
 // A wait for the lease could deadlock: the kernel writes no mapped pages back while it truncates.
 && self.session.leases().may_write(ino)

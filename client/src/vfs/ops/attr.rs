@@ -8,7 +8,7 @@ use crate::leases::{Kind, LeaseTerm, Seen};
 use crate::vfs::{Client, ClientState, attr_of, check_name, entry};
 use dfs_proto::posix::credentials::PRIVILEGED;
 use dfs_proto::v1::{self, Attr, Cred, ErrorCode, Timestamp, mutation, query};
-use dfs_proto::{FeatureLevel, FsError, FsResult, InodeNo};
+use dfs_proto::{FsError, FsResult, InodeNo};
 use futures::future::OptionFuture;
 use std::time::Duration;
 
@@ -80,11 +80,11 @@ impl Client {
         self.inner.taken_for(cred)
     }
 
-    /// Whether credentials may carry capabilities ([`Cred::with_capabilities`]): the cluster is at feature
-    /// level 2, and does not squash this client's root.
+    /// Whether credentials may carry capabilities ([`Cred::with_capabilities`]): the cluster does not
+    /// squash this client's root.
     #[must_use]
     pub fn accepts_capabilities(&self) -> bool {
-        self.inner.session.level() >= FeatureLevel::V2 && !self.inner.session.squashes_root()
+        !self.inner.session.squashes_root()
     }
 
     /// What [`Client::getattr`] returns if it need not wait or settle anything first, and how long that stays

@@ -47,18 +47,13 @@ impl Client {
         };
 
         let query = v1::GetXattr { ino: root.ino, name: Bytes::from_static(BLOCKS_XATTR) };
-        let blocks = match self.inner.master.query(cred, query::Op::GetXattr(query)).await {
-            Ok(answer::Body::Data(data)) => {
-                let pairs = data.as_chunks().0.iter().map(|pair| u64::from_be_bytes(*pair));
-                pairs.map(|pair| (pair >> 32, pair & u64::from(u32::MAX))).collect()
-            }
-            Ok(other) => return Err(unexpected(&other)),
-            // A master of release 0.2.0. Most clusters have only one block.
-            Err(error) if matches!(error.code, ErrorCode::ErrorNoData | ErrorCode::ErrorNotSupported) => {
-                vec![(root.ino >> 32, dir.get() >> 32)]
-            }
-            Err(error) => return Err(error),
+        let data = match self.inner.master.query(cred, query::Op::GetXattr(query)).await? {
+            answer::Body::Data(data) => data,
+            other => return Err(unexpected(&other)),
         };
+
+        let pairs = data.as_chunks().0.iter().map(|pair| u64::from_be_bytes(*pair));
+        let blocks = pairs.map(|pair| (pair >> 32, pair & u64::from(u32::MAX))).collect();
         Ok((InodeNo(root.ino), blocks))
     }
 

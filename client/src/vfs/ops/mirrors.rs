@@ -13,7 +13,7 @@ impl Client {
     /// The page of a change list that follows a cursor.
     ///
     /// # Errors
-    /// `ErrorStale` if a snapshot is gone; `ErrorAccess`; `ErrorNotSupported` from older masters.
+    /// `ErrorStale` if a snapshot is gone; `ErrorAccess`.
     pub async fn snapshot_changes(
         &self,
         cred: &Cred,
@@ -28,7 +28,7 @@ impl Client {
     /// The mirrors at and below a directory.
     ///
     /// # Errors
-    /// `ErrorNotPermitted` for others than root; `ErrorNotSupported` below feature level 7.
+    /// `ErrorNotPermitted` for others than root.
     pub async fn mirrors(&self, cred: &Cred, dir: InodeNo) -> FsResult<v1::MirrorReport> {
         let data = self
             .query_tree_data(cred, dir, v1::TreeQuery { mirrors: true, ..v1::TreeQuery::default() })

@@ -3,10 +3,10 @@
 use super::tree::{COUNTING_PAUSE, COUNTING_RETRIES};
 use crate::cache::Touched;
 use crate::vfs::{Client, unexpected};
-use dfs_proto::quota::{self, Account};
+use dfs_proto::quota::Account;
 use dfs_proto::v1::tree_query::Topic;
 use dfs_proto::v1::{self, AccountUsage, Cred, ErrorCode, Quota, answer, mutation, query, tree_change};
-use dfs_proto::{FeatureLevel, FsError, FsResult, InodeNo};
+use dfs_proto::{FsResult, InodeNo};
 use std::ops::RangeInclusive;
 
 /// Repeats a request for a while if the masters are still counting.
@@ -25,8 +25,7 @@ impl Client {
     /// quota gets the default history allowance, and an existing one keeps its own.
     ///
     /// # Errors
-    /// `ErrorNotPermitted`, `ErrorNotDir`; `ErrorNotSupported` for a user, a group or an allowance below
-    /// feature level 7; and the session's.
+    /// `ErrorNotPermitted`, `ErrorNotDir`, and the session's.
     pub async fn set_quota(
         &self,
         cred: &Cred,
@@ -35,9 +34,6 @@ impl Client {
         quota: Quota,
         allowance: Option<v1::SetAllowance>,
     ) -> FsResult<()> {
-        self.require_level_7(account != Account::All, quota::FEATURE)?;
-        self.require_level_7(allowance.is_some(), quota::ALLOWANCE_FEATURE)?;
-
         let change = v1::TreeChange {
             ino: dir.get(),
             op: Some(tree_change::Op::SetQuota(quota)),
@@ -62,7 +58,6 @@ impl Client {
         dir: InodeNo,
         accounts: RangeInclusive<Account>,
     ) -> FsResult<Vec<AccountUsage>> {
-        self.require_level_7(*accounts.end() != Account::All, quota::FEATURE)?;
         let range = v1::AccountRange { first: accounts.start().number(), last: accounts.end().number() };
         self.quota_report(cred, dir, Topic::Usage, range).await
     }
@@ -73,15 +68,6 @@ impl Client {
     /// As [`Client::query_tree`].
     pub async fn quotas(&self, cred: &Cred, dir: InodeNo) -> FsResult<Vec<AccountUsage>> {
         self.quota_report(cred, dir, Topic::Quotas, v1::AccountRange::default()).await
-    }
-
-    /// A master of release 0.2.0 would ignore the new fields, and change the quota of the whole directory.
-    fn require_level_7(&self, is_used: bool, feature: &str) -> FsResult<()> {
-        if !is_used || self.inner.session.level() >= FeatureLevel::V7 {
-            return Ok(());
-        }
-        let text = format!("{feature} needs feature level 7: run `dfs cluster upgrade`");
-        Err(FsError::new(ErrorCode::ErrorNotSupported, text))
     }
 
     async fn quota_report(
@@ -103,7 +89,6 @@ impl Client {
             let page =
                 match once_counted(|| self.inner.master.query(cred, query::Op::Tree(query.clone()))).await? {
                     answer::Body::Quotas(page) => page,
-                    answer::Body::Tree(page) => page.into(),
                     other => return Err(unexpected(&other)),
                 };
 

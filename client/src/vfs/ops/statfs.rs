@@ -2,7 +2,7 @@
 
 use crate::vfs::{Client, own_cred, unexpected};
 use dfs_proto::v1::{self, answer, query};
-use dfs_proto::{FeatureLevel, FsResult, InodeNo};
+use dfs_proto::{FsResult, InodeNo};
 
 impl Client {
     /// The space that is available at an inode: the cluster's, limited by the quotas above the inode.
@@ -22,10 +22,6 @@ impl Client {
     }
 
     async fn ask_for_space(&self, cred: &v1::Cred, ino: InodeNo) -> FsResult<v1::FsStats> {
-        if self.inner.session.level() < FeatureLevel::V4 {
-            return self.statfs().await;
-        }
-
         let query = v1::TreeQuery {
             ino: ino.get(),
             topic: v1::tree_query::Topic::Space.into(),

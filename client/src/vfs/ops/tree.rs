@@ -43,8 +43,7 @@ impl Client {
     /// Takes, locks or deletes a snapshot, purges trash entries, or sets a quota, a schedule or a retention.
     ///
     /// # Errors
-    /// `ErrorNotPermitted`, `ErrorNotDir`, `ErrorExists`, `ErrorNotFound`; `ErrorNotSupported` below feature
-    /// level 4; and the session's.
+    /// `ErrorNotPermitted`, `ErrorNotDir`, `ErrorExists`, `ErrorNotFound`, and the session's.
     pub async fn change_tree(
         &self,
         cred: &Cred,
@@ -85,7 +84,7 @@ impl Client {
     /// come oldest first.
     ///
     /// # Errors
-    /// `ErrorAccess`, `ErrorNotFound`; `ErrorNotSupported` below feature level 4; and the session's.
+    /// `ErrorAccess`, `ErrorNotFound`, and the session's.
     pub async fn query_tree(
         &self,
         cred: &Cred,

@@ -46,10 +46,10 @@ impl ClientState {
         dir: InodeNo,
         request: Option<UpdateRequest>,
     ) -> FsResult<Option<Attr>> {
-        // Below level 7, the leader may be of a release that declines every update.
-        let is_supported =
-            self.session.level() >= dfs_proto::FeatureLevel::V7 && !self.session.squashes_root();
-        let Some(request) = request.filter(|_| is_supported) else { return Ok(None) };
+        let Some(request) = request else { return Ok(None) };
+        if self.session.squashes_root() {
+            return Ok(None);
+        }
         self.query_attr(dir, Some(request)).await.map(Some)
     }
 

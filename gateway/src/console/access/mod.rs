@@ -2,7 +2,6 @@
 
 mod connect;
 pub mod identities;
-mod level;
 mod links;
 
 pub use links::passwords::LinkPasswords;

@@ -143,7 +143,7 @@ async fn copy_inode(source: &Inode, dir: &Inode, name: &[u8]) -> FsResult<Option
 
 async fn copy_file(source: &Inode, dir: &Inode, name: &[u8]) -> FsResult<()> {
     let file = source.read().await?;
-    let mut draft = Draft::new(dir.clone()).await?;
+    let mut draft = Draft::new(dir).await?;
     draft.append_range(&file, 0..file.stat().await?.size).await?;
     draft.sync().await?;
 

@@ -115,7 +115,7 @@ pub async fn upload(
 
     // Missing folders would inherit what the draft inherits, so they can wait until it is complete.
     let dir = files::parent(&request.path);
-    let mut draft = Draft::new(nearest(&fs, dir).await?.inode).await?;
+    let mut draft = Draft::new(&nearest(&fs, dir).await?.inode).await?;
     draft.append_body(s3s::Body::http_body_unsync(body), |_| {}).await?;
     draft.sync().await?;
 

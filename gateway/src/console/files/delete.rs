@@ -88,20 +88,20 @@ async fn check(fs: &FileSystem, entries: &[Node]) -> Result<(), Failure> {
 
     let mut walk = Walk::default();
     for entry in entries {
-        check_folder(fs, entry, &mut walk).await.map_err(at(&entry.path))?;
+        check_folder(entry, &mut walk).await.map_err(at(&entry.path))?;
     }
 
     while let Some(page) = walk.next().await? {
         for entry in page.nodes(|_| true).await? {
             crate::s3::refuse_bucket_file(entry.name())?;
             check_detachable(fs, &page.dir.inode, &entry)?;
-            check_folder(fs, &entry, &mut walk).await.map_err(at(&entry.path))?;
+            check_folder(&entry, &mut walk).await.map_err(at(&entry.path))?;
         }
     }
     Ok(())
 }
 
-async fn check_folder(fs: &FileSystem, node: &Node, walk: &mut Walk) -> FsResult<()> {
+async fn check_folder(node: &Node, walk: &mut Walk) -> FsResult<()> {
     if !node.inode.is_dir() {
         return Ok(());
     }
@@ -113,7 +113,7 @@ async fn check_folder(fs: &FileSystem, node: &Node, walk: &mut Walk) -> FsResult
     if has_entries(node) {
         walk.enter(node);
     }
-    refuse_snapshots(fs, &node.inode).await
+    refuse_snapshots(&node.inode).await
 }
 
 /// Counts the names that it removes below the entry.

@@ -132,7 +132,7 @@ impl Upload {
     }
 
     async fn create_part(&self) -> Result<File, Failure> {
-        let file = Draft::new(self.check_room().await?).await?.file;
+        let file = Draft::new(&self.check_room().await?).await?.file;
         let part = file.inode().await?;
         if let Some(old) = &self.replaced {
             Permissions::of(old).restrict(&part).await?;

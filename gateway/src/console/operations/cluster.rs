@@ -231,7 +231,7 @@ mod tests {
     #[test]
     fn a_failed_query_for_alerts_is_reported() {
         let error = dfs_client::FsError::new(v1::ErrorCode::ErrorIo, "the store has failed");
-        let cluster = Cluster::new(v1::StatusReply::default().into(), Err(error));
+        let cluster = Cluster::new(v1::OverviewReply::default(), Err(error));
         assert!(cluster.alerts_error.unwrap().contains("store has failed"));
     }
 
@@ -240,8 +240,9 @@ mod tests {
         let sessions = vec![v1::SessionStatus::default(); CLIENTS_SHOWN + 1];
         let alerts = [(1, false), (2, true)].map(|(id, open)| v1::Alert { id, open, ..Default::default() });
 
-        let cluster =
-            Cluster::new(v1::StatusReply { sessions, ..Default::default() }.into(), Ok(alerts.into()));
+        let mut overview = v1::OverviewReply::default();
+        overview.status = Some(v1::StatusReply { sessions, ..Default::default() });
+        let cluster = Cluster::new(overview, Ok(alerts.into()));
         assert_eq!(cluster.client_count, CLIENTS_SHOWN + 1);
         assert_eq!(cluster.clients.len(), CLIENTS_SHOWN);
         assert!(matches!(cluster.alerts[..], [Alert { id: 2, .. }]));

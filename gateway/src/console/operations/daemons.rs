@@ -93,7 +93,7 @@ request! {
 
 #[derive(Serialize, JsonSchema)]
 pub struct MaintenanceBegun {
-    /// False below feature level 7.
+    /// Whether the next leader knows of it.
     survives_elections: bool,
 }
 

@@ -23,7 +23,7 @@ impl Finding {
         Self { severity, text: text.to_owned(), advice, topic }
     }
 
-    /// An older leader sends no kinds, and a newer one may send unknown ones.
+    /// A newer leader may send unknown kinds.
     pub fn warnings(overview: &OverviewReply) -> impl Iterator<Item = Self> {
         let concerns = overview.concerns.iter().map(|number| Concern::try_from(*number).unwrap_or_default());
         let lines = overview.status.iter().flat_map(|status| &status.warnings);
@@ -139,8 +139,8 @@ mod tests {
 
     #[test]
     fn a_warning_of_no_known_kind_is_kept() {
-        let mut overview =
-            OverviewReply::from(StatusReply { warnings: vec![String::new(); 3], ..Default::default() });
+        let mut overview = OverviewReply::default();
+        overview.status = Some(StatusReply { warnings: vec![String::new(); 3], ..Default::default() });
         overview.concerns = vec![9999, Concern::Clocks.into()];
 
         let general = remedy(Concern::Other).1;

@@ -94,7 +94,6 @@ impl Store<'_> {
     ) -> Result<dto::PutPublicAccessBlockOutput> {
         let block = Some(&input.public_access_block_configuration);
         let bucket = self.own_bucket(&input.bucket).await?;
-        self.require_level_7()?;
 
         let access = Access::load(&bucket.dir).await?;
         if ignores_public_acls(block) && (access.other != 0 || access.anonymous() != 0) {

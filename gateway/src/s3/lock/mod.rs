@@ -92,7 +92,6 @@ impl Slot<'_> {
 
 impl Store<'_> {
     pub fn require_lock_grant(&self) -> Result<LockGrant> {
-        self.require_level_7()?;
         let Some(grant) = self.tenant.delegation.lock_grant() else {
             refuse!(
                 AccessDenied,

@@ -71,7 +71,7 @@ impl Upload {
         if !usize::try_from(number).is_ok_and(|number| (1..=PARTS_MAX).contains(&number)) {
             refuse!(InvalidArgument, "A part's number must be between 1 and {PARTS_MAX}.");
         }
-        Ok(Draft::new(self.dir.clone()).await?)
+        Ok(Draft::new(&self.dir).await?)
     }
 
     async fn publish_part(&self, number: i32, draft: &Draft, content: Content) -> Result<Option<dto::ETag>> {

@@ -109,7 +109,7 @@ impl Slot<'_> {
 
     /// Archives a marker.
     pub(super) async fn add_marker(&self, history: &History, label: Label) -> Result<()> {
-        let draft = Draft::new(self.ensure_archive_dir(false).await?).await?;
+        let draft = Draft::new(&self.ensure_archive_dir(false).await?).await?;
         if label.is_null {
             let content = Content { version: label.to_string(), ..Content::default() };
             Record::default().attach(&draft, content, label.time()).await?;

@@ -317,9 +317,7 @@ impl MountProcess {
         };
 
         if request.options.idmap && !self.client.accepts_capabilities() {
-            return Err(Failure::operation(
-                "option 'idmap' needs feature level 2, and a client without root_squash",
-            ));
+            return Err(Failure::operation("option 'idmap' needs a client without root_squash"));
         }
 
         let fs = self.file_system(root, &request.options);

@@ -14,10 +14,6 @@ const RETRIES: u32 = 3;
 
 /// Weak, because a thread that hangs on the cache disk must not keep the session.
 impl Cluster for Weak<Session> {
-    fn has_chunk_nonces(&self) -> bool {
-        self.upgrade().is_some_and(|session| session.has_chunk_nonces())
-    }
-
     fn encrypts(&self) -> bool {
         self.upgrade().is_some_and(|session| session.encrypts())
     }
@@ -36,10 +32,6 @@ impl Client {
         let start = || DiskCache::start(config, scope, Arc::new(Arc::downgrade(session)));
         if reader.disk_cache().is_some() || !reader.set_disk_cache(start()?) {
             return Err(FsError::new(ErrorCode::ErrorExists, "the client has a disk cache already"));
-        }
-
-        if !session.has_chunk_nonces() {
-            tracing::warn!(error = %disk_cache::CacheError::Level, "cannot use the disk cache");
         }
         Ok(())
     }

@@ -4,7 +4,6 @@ mod commands;
 mod endpoints;
 
 use super::identities::Keys;
-use super::level::if_supported;
 use crate::console::messages::{Form, Json, Reply};
 use crate::console::request::request;
 use crate::console::session::{self, WithCookie};
@@ -40,11 +39,11 @@ pub struct Connection {
     secret_key: String,
     /// When the secret key was last replaced, in milliseconds since 1970.
     replaced: Option<u64>,
-    /// False below feature level 7, where the secret key stays and there are no mount credentials.
+    /// Always true.
     replaceable: bool,
     /// The active ones, oldest first.
     mounts: Vec<MountCredential>,
-    /// Why this identity can create no mount credential at any level.
+    /// Why this identity can create no mount credential.
     mount_refusal: Option<String>,
     /// Null if it is not served.
     s3: Option<Endpoint>,
@@ -61,7 +60,7 @@ pub async fn describe(
 ) -> Reply<Connection> {
     let own = &user.tenant.delegation;
     let key = caller.proved_key()?;
-    let state = if_supported(own.admin.own_keys().await)?.unwrap_or_default();
+    let state = own.admin.own_keys().await?;
 
     let host = http::host_name(&headers);
     let s3 = endpoints::s3(&caller.gateway.config, &host);

@@ -3,15 +3,11 @@
 use dfs_client::v1::{IdentityRow, Role};
 use std::collections::BTreeSet;
 
-/// Only the page asks for more then. Scripts for release 0.2.0 must still revoke ordinary admins.
-pub const POSSIBLE_GATEWAY: &str =
-    "A gateway may run with this identity. Below feature level 7 the cluster cannot tell.";
-
 /// What the console knows when it decides.
 pub struct Dependents<'d> {
     pub identities: &'d [IdentityRow],
-    /// The identities with which gateways have run. None: the cluster does not record them yet.
-    pub gateways: Option<BTreeSet<u64>>,
+    /// The identities with which gateways have run.
+    pub gateways: BTreeSet<u64>,
     pub this_gateway: &'d str,
     pub anonymous: Option<&'d str>,
     pub caller: &'d str,
@@ -20,7 +16,7 @@ pub struct Dependents<'d> {
 
 impl Dependents<'_> {
     fn runs_gateway(&self, row: &IdentityRow) -> bool {
-        row.name == self.this_gateway || self.gateways.as_ref().is_some_and(|all| all.contains(&row.id))
+        row.name == self.this_gateway || self.gateways.contains(&row.id)
     }
 
     /// A gateway is no person, and an admin who expires sooner is no successor.
@@ -52,8 +48,6 @@ impl Dependents<'_> {
             Some("You are signed in with this identity, and could not sign in again.")
         } else if self.anonymous == Some(&row.name) {
             Some("This gateway serves public buckets with this identity. They would stop being public.")
-        } else if is_admin && self.gateways.is_none() {
-            Some(POSSIBLE_GATEWAY)
         } else {
             None
         }
@@ -77,7 +71,7 @@ mod tests {
     }
 
     fn dependents(identities: &[IdentityRow]) -> Dependents<'_> {
-        let gateways = Some([1].into());
+        let gateways = [1].into();
         Dependents {
             identities,
             gateways,
@@ -97,7 +91,6 @@ mod tests {
             assert!(dependents(&rows).warning(row).unwrap_or("none").contains(expected), "{}", row.name);
             assert_eq!(dependents(&rows).warning(&IdentityRow { revoked_ms: 1, ..row.clone() }), None);
         }
-        assert!(Dependents { gateways: None, ..dependents(&rows) }.warning(&rows[3]).is_some());
     }
 
     #[test]

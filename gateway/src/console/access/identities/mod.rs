@@ -8,7 +8,6 @@ pub use creation::create;
 #[cfg(any(test, fuzzing))]
 pub use creation::parse_user;
 
-use super::level::if_supported;
 use crate::config::Config;
 use crate::console::messages::{Form, Json, Reply, text};
 use crate::console::request::request;
@@ -56,12 +55,11 @@ async fn describe_all(user: &User, config: &Config) -> Result<Vec<Identity>, Fai
     let mut rows = admin.identities().await?;
     rows.sort_by_key(|row| (row.role().is_node(), row.name.clone()));
 
-    let keys = if_supported(admin.identity_keys().await)?;
-    let mounts: BTreeSet<_> = keys.iter().flatten().flat_map(|row| row.mounts.clone()).collect();
+    let keys = admin.identity_keys().await?;
+    let mounts: BTreeSet<_> = keys.iter().flat_map(|row| row.mounts.clone()).collect();
     let dependents = Dependents {
         identities: &rows,
-        gateways: keys
-            .map(|keys| keys.iter().filter(|row| row.runs_gateway).map(|row| row.identity).collect()),
+        gateways: keys.iter().filter(|row| row.runs_gateway).map(|row| row.identity).collect(),
         this_gateway: &config.identity,
         anonymous: config.anonymous.as_deref(),
         caller: &user.tenant.delegation.identity.name,
@@ -136,8 +134,7 @@ pub async fn revoke(
     if confirm != name {
         // Identities can share a name, and are then revoked together.
         let all = describe_all(&user, &caller.gateway.config).await?;
-        let mut warnings = all.iter().filter(|row| row.name == name).filter_map(|row| row.warning);
-        if let Some(warning) = warnings.find(|warning| *warning != dependents::POSSIBLE_GATEWAY) {
+        if let Some(warning) = all.iter().filter(|row| row.name == name).find_map(|row| row.warning) {
             let line =
                 format!("{name} was not revoked. {warning} To revoke it anyway, confirm with its name.");
             return Err(Failure::new(StatusCode::CONFLICT, line));

@@ -1,6 +1,6 @@
 //! Creates, lists and withdraws links.
 
-use super::address::{Address, Binding};
+use super::address::Address;
 use super::target::{self, LinkProblem, Target};
 use crate::console::messages::{Form, Json, Reply, text};
 use crate::console::request::{Seconds, Value, request};
@@ -9,8 +9,8 @@ use crate::http::{self, Failure, Field};
 use crate::tenants::Caller;
 use crate::{files, now_ms};
 use axum::Extension;
+use dfs_client::FsResult;
 use dfs_client::v1::{AccessKey, CreateLinkRequest, IdentityRow, LinkId, ShareLinkRow};
-use dfs_client::{ErrorCode, FsResult};
 use dfs_proto::access::access_key::LINK_LIFETIME_MS_MAX;
 use futures::future::try_join_all;
 use s3s::StdError;
@@ -42,7 +42,7 @@ request! {
         path: Vec<u8>,
         /// How long the link lasts, from `1s` to `30d`.
         expires: Field<Seconds>,
-        /// What the recipient must enter, up to 1,024 bytes. It needs feature level 7.
+        /// What the recipient must enter, up to 1,024 bytes.
         password: Vec<u8>,
     }
 }
@@ -54,7 +54,7 @@ pub struct ShareLink {
     url: String,
     /// When it ends, in milliseconds since 1970.
     expires: u64,
-    /// Null below feature level 7, where a link cannot be listed or withdrawn.
+    /// By this it is listed and withdrawn.
     id: Option<String>,
 }
 
@@ -90,14 +90,9 @@ pub async fn create(
         proved_secret: key.secret_key.clone(),
     };
 
-    let (address, expires, id) = match user.tenant.delegation.admin.create_link(request).await {
-        Ok(row) => (Address::of_row(&row), row.expires_ms, row.id),
-        Err(error) if error.code == ErrorCode::ErrorNotSupported && !has_password => {
-            (Address { binding: Binding::Inode(ino), path }, now_ms() + lifetime_ms, None)
-        }
-        Err(error) => return Err(error.into()),
-    };
-    Ok(Json(ShareLink { url: address.url(key, expires), expires, id: id.map(format_id) }))
+    let row = user.tenant.delegation.admin.create_link(request).await?;
+    let url = Address::of_row(&row).url(key, row.expires_ms);
+    Ok(Json(ShareLink { url, expires: row.expires_ms, id: row.id.map(format_id) }))
 }
 
 request! {
