@@ -1,9 +1,9 @@
 //! How a caller wants to use a volume.
 
 use crate::error::{Result, refuse};
-use bpfman_csi::v1::VolumeCapability;
-use bpfman_csi::v1::volume_capability::AccessType;
-use bpfman_csi::v1::volume_capability::access_mode::Mode;
+use crate::spec::VolumeCapability;
+use crate::spec::volume_capability::AccessType;
+use crate::spec::volume_capability::access_mode::Mode;
 
 /// Mount options that would replace the volume, its identity or its recovery.
 const RESERVED: [&str; 7] = ["credential", "config", "masters", "subdir", "snapshot", "remount", "norecover"];
@@ -25,7 +25,7 @@ impl Capability {
         let Some(AccessType::Mount(mount)) = &capability.access_type else {
             refuse!(InvalidArgument, "dfs has only volumes of the mode Filesystem")
         };
-        let mode = capability.access_mode.clone().unwrap_or_default().mode();
+        let mode = capability.access_mode.unwrap_or_default().mode();
         if mode == Mode::Unknown {
             refuse!(InvalidArgument, "the access mode is missing");
         }
@@ -64,7 +64,7 @@ impl Capability {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bpfman_csi::v1::volume_capability::{AccessMode, MountVolume};
+    use crate::spec::volume_capability::{AccessMode, MountVolume};
 
     #[test]
     fn no_option_changes_what_is_mounted() {

@@ -6,7 +6,6 @@ use crate::error::{Error, Result, refuse};
 use crate::node::{self, Node};
 use crate::service;
 use clap::{Parser, Subcommand, ValueEnum};
-use csi_tonic::Code;
 use dfs_client::internal::CLOSE_TIMEOUT;
 use dfs_client::{ClientConfig, settings};
 use dfs_env::Env;
@@ -18,6 +17,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
+use tonic::Code;
 use tracing_subscriber::EnvFilter;
 
 const FAILED: u8 = 1;

@@ -1,7 +1,7 @@
 //! The failure of a call, with the code that the CSI specification gives its cause.
 
-use csi_tonic::{Code, Status};
 use dfs_client::{ErrorCode, FsError, FsResult};
+use tonic::{Code, Status};
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -20,7 +20,7 @@ pub type Result<T> = std::result::Result<T, Error>;
 /// Returns an error with a code and a formatted message.
 macro_rules! refuse {
     ($code:ident, $($message:tt)*) => {
-        return Err($crate::error::Error::Refused(csi_tonic::Code::$code, format!($($message)*)))
+        return Err($crate::error::Error::Refused(tonic::Code::$code, format!($($message)*)))
     };
 }
 pub(crate) use refuse;

@@ -17,4 +17,10 @@ mod node;
 mod service;
 mod walk;
 
+/// The generated messages and services of `proto/csi.proto`.
+mod spec {
+    #![allow(clippy::all, clippy::pedantic)]
+    tonic::include_proto!("csi.v1");
+}
+
 pub use cli::main;

@@ -3,14 +3,14 @@
 use crate::controller::Controller;
 use crate::error::{Result, refuse};
 use crate::node::Node;
-use bpfman_csi::v1::{self as csi, controller_server, identity_server, node_server, plugin_capability};
-use csi_tonic::{Request, Response, Status};
+use crate::spec::{self as csi, controller_server, identity_server, node_server, plugin_capability};
 use std::io;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::Path;
 use std::sync::Arc;
 use tokio::net::UnixListener;
 use tokio_stream::wrappers::UnixListenerStream;
+use tonic::{Request, Response, Status};
 
 type Reply<T> = std::result::Result<Response<T>, Status>;
 
@@ -29,19 +29,12 @@ async fn complete<T: Send + 'static>(
 
 /// Implements a service's trait by the methods of the same names.
 macro_rules! service {
-    (
-        $module:ident::$trait:ident for $type:ty { $($call:ident($request:ident) -> $response:ident;)* }
-        unsupported { $($other:ident($other_request:ident) -> $other_response:ident;)* }
-    ) => {
-        #[csi_tonic::async_trait]
+    ($module:ident::$trait:ident for $type:ty { $($call:ident($request:ident) -> $response:ident;)* }) => {
+        #[tonic::async_trait]
         impl $module::$trait for Service<$type> {
             $(async fn $call(&self, request: Request<csi::$request>) -> Reply<csi::$response> {
                 let service = Arc::clone(&self.0);
                 complete(stringify!($call), async move { service.$call(request.into_inner()).await }).await
-            })*
-
-            $(async fn $other(&self, _: Request<csi::$other_request>) -> Reply<csi::$other_response> {
-                Err(Status::unimplemented("the driver does not have this capability"))
             })*
         }
     };
@@ -53,7 +46,6 @@ service! {
         get_plugin_capabilities(GetPluginCapabilitiesRequest) -> GetPluginCapabilitiesResponse;
         probe(ProbeRequest) -> ProbeResponse;
     }
-    unsupported {}
 }
 
 service! {
@@ -69,12 +61,6 @@ service! {
         list_snapshots(ListSnapshotsRequest) -> ListSnapshotsResponse;
         controller_expand_volume(ControllerExpandVolumeRequest) -> ControllerExpandVolumeResponse;
     }
-    unsupported {
-        controller_publish_volume(ControllerPublishVolumeRequest) -> ControllerPublishVolumeResponse;
-        controller_unpublish_volume(ControllerUnpublishVolumeRequest) -> ControllerUnpublishVolumeResponse;
-        controller_get_volume(ControllerGetVolumeRequest) -> ControllerGetVolumeResponse;
-        controller_modify_volume(ControllerModifyVolumeRequest) -> ControllerModifyVolumeResponse;
-    }
 }
 
 service! {
@@ -86,9 +72,6 @@ service! {
         node_get_volume_stats(NodeGetVolumeStatsRequest) -> NodeGetVolumeStatsResponse;
         node_get_capabilities(NodeGetCapabilitiesRequest) -> NodeGetCapabilitiesResponse;
         node_get_info(NodeGetInfoRequest) -> NodeGetInfoResponse;
-    }
-    unsupported {
-        node_expand_volume(NodeExpandVolumeRequest) -> NodeExpandVolumeResponse;
     }
 }
 
@@ -145,7 +128,7 @@ pub async fn serve(
     controller: Option<Arc<Controller>>,
     node: Option<Arc<Node>>,
 ) -> Result<()> {
-    let router = csi_tonic::transport::Server::builder()
+    let router = tonic::transport::Server::builder()
         .add_service(identity_server::IdentityServer::new(Service(Arc::new(Identity { name }))))
         .add_optional_service(controller.map(Service).map(controller_server::ControllerServer::new))
         .add_optional_service(node.map(Service).map(node_server::NodeServer::new));

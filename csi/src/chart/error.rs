@@ -1,8 +1,8 @@
 //! The failure of a Job.
 
-use csi_tonic::Code;
 use reqwest::StatusCode;
 use std::io;
+use tonic::Code;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {

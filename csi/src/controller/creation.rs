@@ -10,8 +10,8 @@ use super::store::{DELETING, Store, VOLUMES};
 use crate::capability::Capability;
 use crate::error::{Result, refuse, required};
 use crate::id::Id;
+use crate::spec::{self as csi, volume_content_source};
 use crate::walk::walk;
-use bpfman_csi::v1::{self as csi, volume_content_source};
 
 use dfs_client::Inode;
 use dfs_client::v1::tree_change::Op;

@@ -1,13 +1,13 @@
 //! The parameters of a StorageClass, and the size of a volume.
 
 use crate::error::{Error, Result, refuse};
-use bpfman_csi::v1::CapacityRange;
-use csi_tonic::Code;
+use crate::spec::CapacityRange;
 use dfs_client::v1::{ErasurePolicy, Quota};
 use dfs_env::duration::{self, Unit};
 use dfs_proto::limits::REPLICAS_MAX;
 use dfs_proto::tree::TRASH_SECONDS_MAX;
 use std::collections::{BTreeMap, HashMap};
+use tonic::Code;
 
 const DEFAULT_BYTES: u64 = 1 << 30;
 /// Empty files take no bytes, but the masters store them.
@@ -89,7 +89,7 @@ pub struct Sizes {
 
 impl Sizes {
     pub fn parse(range: Option<&CapacityRange>) -> Result<Self> {
-        let range = range.cloned().unwrap_or_default();
+        let range = range.copied().unwrap_or_default();
         let limit = if range.limit_bytes == 0 { i64::MAX } else { range.limit_bytes };
         if range.required_bytes < 0 || limit < range.required_bytes {
             refuse!(InvalidArgument, "the capacity range is negative or empty");

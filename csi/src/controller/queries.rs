@@ -7,8 +7,8 @@ use super::{Controller, snapshots};
 use crate::capability::Capability;
 use crate::error::{Result, refuse};
 use crate::id::Id;
-use bpfman_csi::v1::volume_content_source::{SnapshotSource, Type, VolumeSource};
-use bpfman_csi::v1::{self as csi, controller_service_capability as capability};
+use crate::spec::volume_content_source::{SnapshotSource, Type, VolumeSource};
+use crate::spec::{self as csi, controller_service_capability as capability};
 
 /// A token is this and the first id of its page, so it stays valid when entries come and go.
 const TOKEN_PREFIX: &str = "from/";

@@ -5,7 +5,7 @@ use super::records::{self, SnapshotRecord};
 use super::store::{SNAPSHOTS, Store};
 use crate::error::{Result, found, refuse, required, unless};
 use crate::id::Id;
-use bpfman_csi::v1 as csi;
+use crate::spec as csi;
 use dfs_client::v1::tree_change::Op;
 use dfs_client::v1::{CreateSnapshot, Snapshot};
 use dfs_client::{ErrorCode, Inode};

@@ -2,8 +2,8 @@
 
 use super::staged::{Order, Staged};
 use crate::error::{Result, unless};
+use crate::spec::volume_capability::access_mode::Mode;
 use crate::walk::walk;
-use bpfman_csi::v1::volume_capability::access_mode::Mode;
 use dfs_client::v1::{Attr, SetAttr};
 use dfs_client::{ErrorCode, FsResult, Inode};
 

@@ -9,7 +9,7 @@ mod staging;
 
 use crate::busy::Busy;
 use crate::error::Result;
-use bpfman_csi::v1::{self as csi, node_service_capability as capability};
+use crate::spec::{self as csi, node_service_capability as capability};
 use dfs_client::ClientConfig;
 use std::path::PathBuf;
 

@@ -5,7 +5,7 @@ use super::{Node, mounts};
 use crate::capability::Capability;
 use crate::error::{Result, found, refuse, required};
 use crate::id::Id;
-use bpfman_csi::v1 as csi;
+use crate::spec as csi;
 use dfs_client::{Cred, FileSystem};
 use dfs_env::tls::Credential;
 use dfs_proto::v1::Role;
