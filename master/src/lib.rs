@@ -43,7 +43,6 @@ pub mod raft;
 mod rpc;
 mod space;
 mod start_error;
-pub mod state;
 pub mod storage;
 mod subsystems;
 mod time;
@@ -61,6 +60,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 pub use config::{Config, ConfigError};
+pub use dfs_master_state as state;
 pub use leader::audit_settings::AuditSettings;
 pub use leader::confined_settings::ConfinedSettings;
 pub use start_error::StartError;

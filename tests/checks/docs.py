@@ -41,7 +41,7 @@ def product_source() -> dict[str, str]:
     """The Rust files of the product without tests and comments, and with every string literal on one line."""
     sources = {}
     for name in repository():
-        if re.fullmatch(r"\w+/src/.*\.rs", name) and not re.search(r"(\b|_)tests?(\b|_)", name):
+        if re.fullmatch(r"(master/)?\w+/src/.*\.rs", name) and not re.search(r"(\b|_)tests?(\b|_)", name):
             text = re.split(r"^#\[cfg\(test\)\]\nmod \w+ \{", (ROOT / name).read_text(encoding="utf-8"), flags=re.MULTILINE)[0]
             sources[name] = re.sub(r"^ *//.*|\\\n\s*", "", text, flags=re.MULTILINE)
     return sources

@@ -10,7 +10,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 FILES_MAX = 15
 ONE_FILE_PER_COMMAND = ROOT / "cli/src/commands"
-SOURCES = sorted(ROOT.glob("*/src/**/*.rs"))
+SOURCES = sorted([*ROOT.glob("*/src/**/*.rs"), *ROOT.glob("master/*/src/**/*.rs")])
 
 
 def expand(tree):
@@ -44,7 +44,8 @@ def imports():
     """For each pair of sibling folders, the files of the first that import from the second."""
     found = defaultdict(set)
     for file in SOURCES:
-        crate, _, *parts = file.relative_to(ROOT).with_suffix("").parts
+        crate, _, inside = str(file.relative_to(ROOT).with_suffix("")).partition("/src/")
+        parts = inside.split("/")
         if any(re.search(r"(\b|_)tests?(\b|_)", part) for part in parts):
             continue
         module = tuple(part for part in parts if part not in ("mod", "lib", "main"))
@@ -77,12 +78,13 @@ def file_imports(folder):
 class Layout(unittest.TestCase):
     def test_folders_are_small(self):
         sizes = Counter(file.parent for file in SOURCES if file.parent != ONE_FILE_PER_COMMAND)
-        self.assertIn(ROOT / "master/src/state", sizes)
+        self.assertIn(ROOT / "master/state/src", sizes)
         self.assertEqual({str(folder): size for folder, size in sizes.items() if size > FILES_MAX}, {})
 
     def test_no_two_folders_import_each_other(self):
         found = imports()
-        self.assertIn((Path("master/src/rpc"), Path("master/src/state")), found)
+        self.assertIn((Path("master/src/rpc"), Path("master/src/leader")), found)
+        self.assertIn((Path("master/state/src/ops"), Path("master/state/src/kv")), found)
         mutual = [f"{a} -> {b}: {', '.join(sorted(files))}" for (a, b), files in sorted(found.items()) if (b, a) in found]
         self.assertFalse(mutual, "\n" + "\n".join(mutual))
 

@@ -1,7 +1,6 @@
 //! Replication factor changes: propagates a file's new replication factor to its chunks. Repair then adds or
-//! drops the replicas.
+//! drops the replicas. The state crate has the planner, `replication_plan`.
 
-pub mod plan;
 mod run;
 mod sweep;
 

@@ -3,7 +3,6 @@
 //!
 //! Pending changes are in the replicated state, so a new leader continues where the last one stopped.
 
-use super::plan::{PendingChange, PlanOutcome, ReplicationPlanner, Todo};
 use super::sweep::Sweep;
 use crate::chunks::convert;
 use crate::chunks::manager::ChunkManager;
@@ -11,6 +10,7 @@ use crate::chunks::repair;
 use crate::leader::job::{BackgroundJob, Progress, Total, record_error};
 use crate::leader::{LeaderError, LeaderResult, store_failed};
 use crate::state;
+use crate::state::replication_plan::{PendingChange, PlanOutcome, ReplicationPlanner, Todo};
 use dfs_proto::limits::REVIEW_FILES;
 use dfs_proto::v1::{self, Wish, system};
 use dfs_proto::{ChunkId, InodeNo};

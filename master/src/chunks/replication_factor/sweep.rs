@@ -1,12 +1,12 @@
 //! The sweep for chunks above the [`Ceiling`] that no live file needs there. It runs only while chunks lack
 //! replicas, or a daemon is being drained.
 
-use super::plan::{Todo, most_of_live_files};
 use crate::chunks::manager::ChunkManager;
 use crate::leader::LeaderResult;
 use crate::state;
 use crate::state::forms::ceiling::Ceiling;
 use crate::state::kv::Tx;
+use crate::state::replication_plan::{Todo, most_of_live_files};
 use dfs_proto::ChunkId;
 use dfs_proto::limits::WISHES_PER_COMMAND;
 use dfs_proto::v1::Wish;

@@ -2,7 +2,7 @@
 //! for the daemons' disks and the masters' logs at the same time.
 //!
 //! This costs an extra commit, so the client does it only while no other file's data is in flight, as for
-//! fan-out (`fan_out.rs`). The master's half is in `master/src/state/ops/data/prepared.rs`.
+//! fan-out (`fan_out.rs`). The master's half is in `master/state/src/ops/data/prepared.rs`.
 //!
 //! ```text
 //!   append + sync ─▶ every replica ─┐

@@ -1,0 +1,83 @@
+//! Operations on storage forms: adds and drops the rows of fragments and objects, and sets policies.
+
+use crate::context::ApplyContext;
+use crate::forms::tiers;
+use crate::keys::{self, tag};
+use crate::ops::chunks::compact::take_reservation;
+use crate::ops::chunks::lifecycle::{check_nodes, delete_rows};
+use crate::rows::{OpResult, decode, refused};
+use dfs_proto::storage::CODES;
+use dfs_proto::v1::{Attr, ChunkState, ErrorCode, NodeRow, SetAttr};
+use dfs_proto::{ChunkId, NodeId};
+use std::collections::BTreeSet;
+
+/// Adds the fragments and objects of a new chunk. With fragments, its `nodes` are their holders until then.
+pub(super) fn create(s: &mut ApplyContext<'_>, chunk: &mut ChunkState) -> OpResult<()> {
+    let form = chunk.form();
+    let id = ChunkId(chunk.chunk);
+    let holders = if form.has_replicas() { Vec::new() } else { std::mem::take(&mut chunk.nodes) };
+    let repeats_a_holder = BTreeSet::from_iter(&holders).len() != holders.len();
+    if !form.is_valid() || holders.len() != form.width() || repeats_a_holder {
+        return refused(
+            ErrorCode::ErrorInvalid,
+            "an invalid form, or not one chunk daemon for each fragment",
+        );
+    }
+
+    for (fragment, node) in form.fragments(id).zip(holders) {
+        check_nodes(s, &[node])?;
+        take_reservation(s, fragment)?;
+        s.tx.put(keys::replica(NodeId(node), fragment), Vec::new());
+
+        let length = form.fragment_len(chunk.committed);
+        s.tx.put_chunk(&ChunkState {
+            chunk: fragment.get(),
+            committed: length,
+            capacity: length,
+            nodes: vec![node],
+            wanted_replicas: 1,
+            form: None,
+            owner: 0,
+            fragment_of: chunk.chunk,
+            ..*chunk
+        });
+    }
+
+    if form.tier == 0 { Ok(()) } else { tiers::add_objects(s, chunk) }
+}
+
+/// Drops the fragments of a chunk that is being dropped, and hands its objects to the tier's sweep.
+pub(super) fn drop_parts(s: &mut ApplyContext<'_>, chunk: &ChunkState) -> OpResult<()> {
+    for id in chunk.form().fragments(ChunkId(chunk.chunk)) {
+        if let Some(fragment) = s.tx.find_chunk(id)?.filter(|fragment| fragment.fragment_of == chunk.chunk) {
+            delete_rows(s, id, &fragment);
+        }
+    }
+    if chunk.form().tier == 0 { Ok(()) } else { tiers::drop_objects(s, chunk) }
+}
+
+/// Applies the erasure and tier policy of a setattr. A policy for a tier that does not exist has no effect.
+pub(crate) fn set_policy(s: &mut ApplyContext<'_>, attr: &mut Attr, op: &SetAttr) -> OpResult<()> {
+    if let Some(policy) = op.erasure {
+        if !policy.form().is_valid() {
+            return refused(ErrorCode::ErrorInvalid, CODES);
+        }
+
+        let nodes = s.tx.collect(&keys::table(tag::NODE), usize::MAX, decode::<NodeRow>)?;
+        let needed = policy.form().width();
+        let usable = nodes.iter().filter(|node| !node.draining).count();
+        if usable < needed {
+            return refused(
+                ErrorCode::ErrorInvalid,
+                format!("{policy} needs {needed} chunk daemons, and the cluster has {usable}"),
+            );
+        }
+        attr.erasure = (needed > 0).then_some(policy);
+    }
+
+    if let Some(policy) = op.tier {
+        attr.tier = (policy.tier != 0).then_some(policy);
+    }
+    s.cluster.uses_forms |= attr.erasure.is_some() || attr.tier.is_some();
+    Ok(())
+}

@@ -1,0 +1,315 @@
+//! Quotas: of users and groups, on xattrs and open orphans, and during a recount.
+
+use super::*;
+use crate::keys::tag;
+use crate::usage::{charges, recount};
+use dfs_proto::quota::Account;
+use dfs_proto::v1::tree_change::Op as Change;
+use dfs_proto::v1::tree_query::Topic;
+use dfs_proto::v1::tree_step::Op as Step;
+use proptest::prelude::*;
+
+const OVER: ErrorCode = ErrorCode::ErrorQuota;
+
+fn step(w: &World, step: Step) -> FsResult<()> {
+    w.system(system::Op::TreeStep(v1::TreeStep { op: Some(step) })).map(drop)
+}
+
+/// Makes one step of a recount. False: none was needed.
+fn count(w: &World) -> bool {
+    let is_pending = recount::is_pending(&w.kv, &cluster_row(&w.kv).unwrap().unwrap()).unwrap();
+    step(w, Step::CountUsage(v1::CountUsage {})).unwrap();
+    is_pending
+}
+
+fn counted_world() -> World {
+    let w = World::new();
+    while count(&w) {}
+    w
+}
+
+fn begin_recount(w: &World) {
+    let mended = cluster_row(&w.kv).unwrap().unwrap().mended;
+    let faults = vec![v1::Fault { what: Some(v1::fault::What::Row(vec![tag::DIRECTORY].into())) }];
+    w.system(system::Op::Mend(v1::Mend { mended, faults })).unwrap();
+}
+
+fn limit(w: &World, dir: u64, account: Account, bytes: Option<u64>) -> FsResult<()> {
+    let mut op = Change::SetQuota(v1::Quota { bytes, files: None }).on(InodeNo(dir));
+    if let mutation::Op::Tree(change) = &mut op {
+        change.account = account.number();
+    }
+    w.mutate(&root(), op).map(drop)
+}
+
+fn mkdir(w: &World, parent: u64, name: &str) -> u64 {
+    w.create(&root(), v1::Create { umask: 0, ..new(parent, name, Kind::Dir, 0o777) }).unwrap().ino
+}
+
+fn resize(w: &World, ino: u64, size: u64) -> FsResult<Attr> {
+    w.set_attr(&root(), v1::SetAttr { ino, size: Some(size), ..Default::default() })
+}
+
+fn chown(w: &World, ino: u64, uid: u32, gid: u32) -> FsResult<Attr> {
+    w.set_attr(&root(), v1::SetAttr { ino, uid: Some(uid), gid: Some(gid), ..Default::default() })
+}
+
+fn sized(w: &World, uid: u32, dir: u64, name: &str, size: u64) -> u64 {
+    resize(w, w.make(&user(uid), dir, name, Kind::File, 0o666).unwrap().ino, size).unwrap().ino
+}
+
+fn tmpfile(w: &World, dir: u64) -> FsResult<Attr> {
+    w.create(&root(), v1::Create { anonymous: true, ..new(dir, "", Kind::File, 0o600) })
+}
+
+fn remove_open(w: &World, parent: u64, name: &str) -> FsResult<()> {
+    let victim = w.lookup(&root(), parent, name)?;
+    let mut op = v1::Unlink { parent, name: name.to_owned().into(), ..Default::default() };
+    op.directory |= victim.kind() == Kind::Dir;
+    let command = w.command(&root(), mutation::Op::Unlink(op));
+    body(w.run(v1::Command { open_inodes: vec![victim.ino], ..command })).map(drop)
+}
+
+/// The account and the used bytes of each entry, over all pages.
+fn report(w: &World, ino: u64, topic: Topic) -> Vec<(Account, u64)> {
+    let accounts = Some(v1::AccountRange { first: 0, last: Account::User(u32::MAX).number() });
+    let mut query = v1::TreeQuery { ino, topic: topic.into(), accounts, ..Default::default() };
+    let mut entries = Vec::new();
+    loop {
+        let answer = w.ask(&root(), v1::query::Op::Tree(query.clone())).unwrap();
+        let answer::Body::Quotas(page) = answer else { panic!("{answer:?}") };
+        entries.extend(
+            page.usages.iter().map(|one| (Account::from_number(one.account).unwrap(), one.used_bytes())),
+        );
+        if page.next.is_empty() {
+            return entries;
+        }
+        query.cursor = page.next;
+    }
+}
+
+#[test]
+fn an_owners_quota_limits_growth_chown_links_and_moved_trees() {
+    for account in [Account::User(7), Account::Group(7)] {
+        let w = counted_world();
+        let [home, outside] = ["home", "outside"].map(|name| mkdir(&w, ROOT, name));
+        let theirs = sized(&w, 8, home, "theirs", 500);
+        let mine = sized(&w, 7, home, "mine", 60);
+        sized(&w, 7, outside, "more", 60);
+        limit(&w, home, account, Some(100)).unwrap();
+
+        assert_eq!(code(resize(&w, mine, 101)), OVER);
+        assert_eq!(code(chown(&w, theirs, 7, 7)), OVER);
+        assert_eq!(code(w.link(&root(), mine, home, "link")), OVER);
+        assert_eq!(code(w.rename(&root(), (ROOT, "outside"), (home, "inside"), "")), OVER);
+
+        chown(&w, mine, 8, 8).unwrap();
+        w.rename(&root(), (ROOT, "outside"), (home, "inside"), "").unwrap();
+        assert_eq!(report(&w, ROOT, Topic::Quotas), [(account, 60)]);
+        w.check();
+    }
+}
+
+#[test]
+fn many_owners_are_reported_in_pages_and_bound_a_move() {
+    let w = counted_world();
+    let [home, other] = ["home", "other"].map(|name| mkdir(&w, ROOT, name));
+    for uid in (1..=40).rev() {
+        sized(&w, uid, home, &uid.to_string(), uid.into());
+        limit(&w, home, Account::User(uid), Some(100)).unwrap();
+        limit(&w, mkdir(&w, other, &uid.to_string()), Account::All, Some(1)).unwrap();
+    }
+
+    let expected: Vec<_> = (1..=40).map(|uid| (Account::User(uid), u64::from(uid))).collect();
+    assert_eq!(report(&w, home, Topic::Usage)[1..], expected);
+    assert_eq!(report(&w, home, Topic::Quotas), expected);
+    assert_eq!(report(&w, ROOT, Topic::Quotas).len(), 80);
+
+    assert_eq!(code(w.rename(&root(), (ROOT, "home"), (other, "home"), "")), ErrorCode::ErrorCrossDevice);
+    w.rename(&root(), (ROOT, "home"), (ROOT, "users"), "").unwrap();
+    w.check();
+}
+
+#[test]
+fn an_orphan_counts_while_it_is_open_even_without_its_parent() {
+    let w = counted_world();
+    limit(&w, ROOT, Account::All, Some(100)).unwrap();
+    let dir = mkdir(&w, ROOT, "dir");
+    let closed = sized(&w, 7, dir, "closed", 90);
+    w.unlink(&root(), dir, "closed", false).unwrap();
+    let open = sized(&w, 7, dir, "open", 60);
+    remove_open(&w, dir, "open").unwrap();
+    w.unlink(&root(), ROOT, "dir", true).unwrap();
+
+    let unnamed = tmpfile(&w, ROOT).unwrap().ino;
+    for (ino, size) in [(open, 101), (closed, 91), (unnamed, 41)] {
+        assert_eq!(code(resize(&w, ino, size)), OVER);
+    }
+
+    step(&w, Step::ReviewCharges(v1::ReviewCharges { open: vec![], closed: vec![open] })).unwrap();
+    assert_eq!(charges::misplaced(&w.kv, &[InodeNo(open), InodeNo(unnamed)]).unwrap(), [open]);
+    resize(&w, unnamed, 100).unwrap();
+    w.link(&root(), unnamed, ROOT, "named").unwrap();
+    w.check();
+}
+
+#[test]
+fn staged_clones_fill_a_quota_only_once_more() {
+    let w = counted_world();
+    let from = sized(&w, 0, ROOT, "file", 80);
+    limit(&w, ROOT, Account::All, Some(100)).unwrap();
+    let clone = || {
+        let to = tmpfile(&w, ROOT).unwrap().ino;
+        let copy = v1::CopyRange { from, to, length: 80, ..Default::default() };
+        w.mutate(&root(), mutation::Op::CopyRange(copy)).map(|_| to)
+    };
+
+    let staged = clone().unwrap();
+    assert_eq!(code(clone()), OVER);
+    assert_eq!(code(w.link(&root(), staged, ROOT, "new")), OVER);
+    w.unlink(&root(), ROOT, "file", false).unwrap();
+    w.link(&root(), staged, ROOT, "file").unwrap();
+}
+
+#[test]
+fn xattrs_and_symlinks_count_beyond_a_small_allowance() {
+    let w = counted_world();
+    let dir = mkdir(&w, ROOT, "dir");
+    limit(&w, dir, Account::All, Some(100)).unwrap();
+    for ino in [sized(&w, 7, dir, "file", 100), mkdir(&w, dir, "sub"), dir] {
+        w.set_xattr(&root(), ino, "user.a", &[0; 200]).unwrap();
+        assert_eq!(code(w.set_xattr(&root(), ino, "user.b", &[0; 200])), OVER);
+    }
+    let symlink = v1::Create { target: vec![b'x'; 300].into(), ..new(dir, "link", Kind::Symlink, 0o777) };
+    assert_eq!(code(w.create(&root(), symlink)), OVER);
+
+    let unlimited = w.file("unlimited");
+    let value = vec![0; 60_000];
+    let fill =
+        (0..20).try_for_each(|n| w.set_xattr(&root(), unlimited, &format!("user.{n}"), &value).map(drop));
+    assert_eq!(code(fill), ErrorCode::ErrorNoSpace);
+    w.check();
+}
+
+#[test]
+fn the_xattrs_of_a_quotas_directory_cannot_fill_it_once_more() {
+    let w = counted_world();
+    let dir = mkdir(&w, ROOT, "dir");
+    limit(&w, dir, Account::All, Some(1 << 30)).unwrap();
+
+    let value = vec![0; 60_000];
+    let fill =
+        |ino| ["user.a", "user.b", "user.c"].map(|name| w.set_xattr(&root(), ino, name, &value).is_ok());
+    assert_eq!(fill(dir), [true, true, false]);
+    assert_eq!(fill(mkdir(&w, dir, "sub")), [true; 3]);
+}
+
+#[test]
+fn a_quota_holds_at_each_step_of_an_upgrade_and_of_a_repair() {
+    let w = World::new();
+    let op = Some(system::Op::TreeStep(v1::TreeStep { op: Some(Step::CountUsage(v1::CountUsage {})) }));
+    let old_step = v1::Command { body: Some(command::Body::System(v1::System { op })), ..Default::default() };
+    w.run_as_of(14, old_step.clone());
+    w.run_as_of(14, old_step);
+
+    let [dir, outside] = ["dir", "outside"].map(|name| mkdir(&w, ROOT, name));
+    let files: Vec<_> = (0..10).map(|n| sized(&w, n, dir, &n.to_string(), 10)).collect();
+    let other = sized(&w, 7, outside, "file", 1);
+    w.set_xattr(&root(), other, "user.a", &[0; 1000]).unwrap();
+    limit(&w, dir, Account::All, Some(100)).unwrap();
+    assert_eq!(code(limit(&w, dir, Account::User(1), Some(1))), ErrorCode::ErrorBusy);
+
+    for _ in 0..2 {
+        while count(&w) {
+            assert_eq!(code(w.rename(&root(), (ROOT, "outside"), (dir, "inside"), "")), OVER);
+            for file in &files {
+                resize(&w, *file, 0).unwrap();
+                assert_eq!(code(resize(&w, *file, 11)), OVER);
+                resize(&w, *file, 10).unwrap();
+            }
+            w.check();
+        }
+        assert_eq!(report(&w, outside, Topic::Usage), [(Account::All, 762), (Account::User(7), 762)]);
+        begin_recount(&w);
+    }
+}
+
+#[test]
+fn fsck_repairs_each_lost_row() {
+    for table in [tag::DIRECTORY, tag::COUNTER, tag::ORPHAN_CHARGE, tag::OWNER_QUOTA] {
+        let w = counted_world();
+        sized(&w, 7, mkdir(&w, ROOT, "dir"), "file", 10);
+        limit(&w, ROOT, Account::User(7), Some(100)).unwrap();
+        tmpfile(&w, ROOT).unwrap();
+        let lost = kv::Tx::new(&w.kv).collect(&keys::table(table), 1, |key, _| Ok((key.to_vec(), None)));
+        w.kv.apply(&write_set(lost.unwrap())).unwrap();
+
+        let mut check = Check::default();
+        let note = |key: &[u8], value: &[u8]| {
+            check.row(key, value);
+            Ok(())
+        };
+        kv::Tx::new(&w.kv).collect(&keys::everything(), usize::MAX, note).unwrap();
+        let Findings { problems, faults, mended } = check.findings();
+        assert!(!problems.is_empty(), "table {table:x}");
+
+        w.system(system::Op::Mend(v1::Mend { mended, faults })).unwrap();
+        while count(&w) {}
+        w.check();
+    }
+}
+
+/// Many of these operations are refused. `dirs` and `inos`: all that were ever created.
+fn act(w: &World, dirs: &mut Vec<u64>, inos: &mut Vec<u64>, op: (u8, usize, usize, u32)) -> FsResult<()> {
+    let (kind, a, b, c) = op;
+    let [dir, other] = [a, b].map(|at| dirs[at % dirs.len()]);
+    let ino = inos[b % inos.len()];
+    let [name, other_name] = [c, c / 2].map(|at| ["a", "b"][at as usize % 2]);
+    let account = [Account::All, Account::User(c % 4), Account::Group(c % 3)][b % 3];
+
+    match kind {
+        0..=1 => inos.push(w.make(&root(), dir, name, Kind::File, 0o644)?.ino),
+        2..=4 => {
+            dirs.push(w.make(&root(), dir, name, Kind::Dir, 0o755)?.ino);
+            inos.extend(dirs.last());
+        }
+        5 => inos.push(tmpfile(w, dir)?.ino),
+        6..=7 => resize(w, ino, c.into()).map(drop)?,
+        8..=10 => chown(w, ino, c % 4, c % 3).map(drop)?,
+        11 => w.link(&root(), ino, dir, name).map(drop)?,
+        12 => remove_open(w, dir, name)?,
+        13..=16 => {
+            let flags = if kind == 13 { "exchange" } else { "" };
+            w.rename(&root(), (dir, name), (other, other_name), flags)?;
+        }
+        17 => w.set_xattr(&root(), ino, "user.a", &vec![0; c as usize]).map(drop)?,
+        18..=19 => limit(w, dir, account, (c > 100).then_some(u64::from(c) * 4))?,
+        20 => step(w, Step::ReviewCharges(v1::ReviewCharges { open: inos.clone(), closed: vec![ino] }))?,
+        21 if c < 200 => w.reap_all(),
+        22 if c < 200 => begin_recount(w),
+        _ => step(w, Step::CountUsage(v1::CountUsage {}))?,
+    }
+    Ok(())
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { max_shrink_time: 20_000, ..ProptestConfig::with_cases(24) })]
+
+    #[test]
+    fn all_counters_equal_a_walk(
+        ops in prop::collection::vec((0_u8..24, 0_usize..64, 0_usize..64, 0_u32..600), 0..250),
+    ) {
+        let w = counted_world();
+        let mut dirs = vec![ROOT];
+        let mut inos = vec![ROOT];
+        for op in ops {
+            let _refused = act(&w, &mut dirs, &mut inos, op);
+            w.check();
+        }
+
+        w.reap_all();
+        while count(&w) {}
+        w.check();
+        assert!(charges::page(&w.kv, InodeNo(0)).unwrap().is_empty());
+    }
+}

@@ -1,0 +1,221 @@
+//! Usage arithmetic.
+
+use crate::rows::Inode;
+use dfs_proto::quota::Account;
+use dfs_proto::v1::{CounterRow, DirectoryRow, TreeState, Usage};
+use std::ops::{Add, Neg};
+
+/// The bytes of xattrs and symlink target that come free with each inode. An inherited ACL or a security
+/// label thus does not keep a file from filling its quota exactly.
+const FREE_METADATA: u64 = 256;
+
+/// Usage, or a change of it. It has 128 bits, because three sparse files can overflow 64.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Totals {
+    pub bytes: i128,
+    pub stored_bytes: i128,
+    pub files: i128,
+    pub directories: i128,
+    /// Xattrs, symlink targets and open orphans. They count in quotas, but not in `dfs du`.
+    pub extra_bytes: i128,
+    pub unnamed_files: i128,
+}
+
+pub fn saturate(count: i128) -> u64 {
+    u64::try_from(count.max(0)).unwrap_or(u64::MAX)
+}
+
+impl Totals {
+    /// What each name of an inode counts, without a directory's contents.
+    /// A prepared commit counts from the start, because it can no longer be refused later.
+    pub fn of_inode(inode: &Inode) -> Self {
+        let prepared = inode.prepared.iter().flat_map(|commit| &commit.slices);
+        let size = prepared
+            .map(|slice| slice.file_offset.saturating_add(slice.length))
+            .fold(inode.attr.size, u64::max);
+        let metadata = inode.xattr_bytes.saturating_add(inode.target.len() as u64);
+
+        Self {
+            bytes: if inode.is_file() { size.into() } else { 0 },
+            stored_bytes: inode.mapped.get().into(),
+            files: (!inode.is_dir()).into(),
+            directories: inode.is_dir().into(),
+            extra_bytes: metadata.saturating_sub(FREE_METADATA).into(),
+            unnamed_files: 0,
+        }
+    }
+
+    /// All that is below a directory, in the ledger that is in force.
+    pub fn of_row(row: &DirectoryRow, tree: &TreeState) -> Self {
+        if tree.ledger == 0 {
+            return Self::of_level_4(row, tree.generation);
+        }
+        let in_force = row.ledgers.iter().filter(|part| part.ledger == tree.ledger);
+        let all = in_force.flat_map(|part| &part.counters).find(|counter| counter.account == 0);
+        all.map(Self::of_counter).unwrap_or_default()
+    }
+
+    pub fn of_level_4(row: &DirectoryRow, generation: u64) -> Self {
+        row.usage.filter(|_| row.generation == generation).map_or_else(Self::default, |usage| Self {
+            bytes: i128::from(row.bytes_high) << 64 | i128::from(usage.bytes),
+            stored_bytes: usage.stored_bytes.into(),
+            files: usage.files.into(),
+            directories: usage.directories.into(),
+            ..Self::default()
+        })
+    }
+
+    pub fn store_at_level_4(self, row: &mut DirectoryRow, generation: u64) {
+        row.usage = Some(Usage { bytes: self.bytes as u64, ..self.to_usage() });
+        row.bytes_high = (self.bytes >> 64) as i64;
+        row.generation = generation;
+    }
+
+    pub fn of_counter(counter: &CounterRow) -> Self {
+        Self {
+            bytes: i128::from(counter.bytes_high) << 64 | i128::from(counter.bytes),
+            stored_bytes: counter.stored_bytes.into(),
+            files: counter.files.into(),
+            directories: counter.directories.into(),
+            extra_bytes: i128::from(counter.extra_bytes_high) << 64 | i128::from(counter.extra_bytes),
+            unnamed_files: counter.unnamed_files.into(),
+        }
+    }
+
+    /// None: it counts nothing. Only a damaged counter can fall below zero, and stops there.
+    pub fn to_counter(self, account: Account) -> Option<CounterRow> {
+        let counts = CounterRow {
+            account: 0,
+            bytes: self.bytes.max(0) as u64,
+            bytes_high: saturate(self.bytes >> 64),
+            stored_bytes: saturate(self.stored_bytes),
+            files: saturate(self.files),
+            directories: saturate(self.directories),
+            extra_bytes: self.extra_bytes.max(0) as u64,
+            extra_bytes_high: saturate(self.extra_bytes >> 64),
+            unnamed_files: saturate(self.unnamed_files),
+        };
+        (counts != CounterRow::default()).then(|| CounterRow { account: account.number(), ..counts })
+    }
+
+    /// What has a name. Saturates.
+    pub fn to_usage(self) -> Usage {
+        let [bytes, stored_bytes, files, directories] =
+            [self.bytes, self.stored_bytes, self.files, self.directories].map(saturate);
+        Usage { bytes, stored_bytes, files, directories }
+    }
+
+    /// What a quota on bytes limits.
+    pub const fn used_bytes(self) -> i128 {
+        self.bytes.wrapping_add(self.extra_bytes)
+    }
+
+    /// What a quota on files limits.
+    pub const fn used_files(self) -> i128 {
+        self.files + self.directories + self.unnamed_files
+    }
+}
+
+impl Add for Totals {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self {
+            bytes: self.bytes.wrapping_add(other.bytes),
+            stored_bytes: self.stored_bytes + other.stored_bytes,
+            files: self.files + other.files,
+            directories: self.directories + other.directories,
+            extra_bytes: self.extra_bytes.wrapping_add(other.extra_bytes),
+            unnamed_files: self.unnamed_files + other.unnamed_files,
+        }
+    }
+}
+
+impl Neg for Totals {
+    type Output = Self;
+
+    fn neg(self) -> Self {
+        Self {
+            bytes: self.bytes.wrapping_neg(),
+            stored_bytes: -self.stored_bytes,
+            files: -self.files,
+            directories: -self.directories,
+            extra_bytes: self.extra_bytes.wrapping_neg(),
+            unnamed_files: -self.unnamed_files,
+        }
+    }
+}
+
+/// What one inode counts, and for whom.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Weight {
+    pub uid: u32,
+    pub gid: u32,
+    pub totals: Totals,
+}
+
+impl Weight {
+    pub fn of(inode: &Inode) -> Self {
+        Self { uid: inode.attr.uid, gid: inode.attr.gid, totals: Totals::of_inode(inode) }
+    }
+
+    /// What the same inode counts as an open orphan.
+    pub fn unnamed(self) -> Self {
+        let totals = Totals { extra_bytes: self.totals.used_bytes(), unnamed_files: 1, ..Totals::default() };
+        Self { totals, ..self }
+    }
+
+    pub const fn accounts(&self) -> [Account; 3] {
+        [Account::All, Account::User(self.uid), Account::Group(self.gid)]
+    }
+}
+
+impl Neg for Weight {
+    type Output = Self;
+
+    fn neg(self) -> Self {
+        Self { totals: -self.totals, ..self }
+    }
+}
+
+/// Totals by account, in order and without zeros.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Shares(Vec<(Account, Totals)>);
+
+impl Shares {
+    pub fn merge(&mut self, more: impl IntoIterator<Item = (Account, Totals)>) {
+        self.0.extend(more);
+        self.0.sort_by_key(|(account, _)| *account);
+        self.0.dedup_by(|next, kept| {
+            let is_same_account = next.0 == kept.0;
+            if is_same_account {
+                kept.1 = kept.1 + next.1;
+            }
+            is_same_account
+        });
+        self.0.retain(|(_, totals)| *totals != Totals::default());
+    }
+
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = (Account, Totals)> {
+        self.0.iter().copied()
+    }
+
+    pub const fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn counters_round_trip(bytes in 1..i128::MAX, extra_bytes in 0..i128::MAX, counts: [u64; 4]) {
+            let [stored_bytes, files, directories, unnamed_files] = counts.map(i128::from);
+            let totals = Totals { bytes, stored_bytes, files, directories, extra_bytes, unnamed_files };
+            assert_eq!(Totals::of_counter(&totals.to_counter(Account::All).unwrap()), totals);
+            assert_eq!((-totals).to_counter(Account::User(1)), None);
+        }
+    }
+}
