@@ -469,10 +469,8 @@ impl File {
 
         let newest = FeatureLevel::NEWEST;
         let level = self.initial_level.unwrap_or(newest.get());
-        let initial_level = FeatureLevel::supported(level).filter(|level| *level >= FeatureLevel::MINIMUM);
-        let initial_level = initial_level.ok_or_else(|| {
-            ConfigError(format!("initial_level = {level} is not supported: remove it, or set it to {newest}"))
-        })?;
+        let initial_level = FeatureLevel::supported(level)
+            .ok_or_else(|| ConfigError(format!("initial_level = {level} is not between 1 and {newest}")))?;
         let ttl = self.session_ttl_s.checked_mul(1000);
         let compact_after = self.compact_after_s.checked_mul(1000);
         let listen = with_default_port(&self.listen, MASTER_PORT);

@@ -78,7 +78,7 @@ impl Term for Subsystems {
         let kv = master.node.kv();
         let cluster = load_or_init_cluster(master).await?;
         keyring::begin_term(master).await?;
-        migration::run(master).await?;
+        migration::run(master, number).await?;
         keyring::encrypt_if_new(master, &cluster).await?;
         compact::release_all(master)
             .await

@@ -61,7 +61,8 @@ impl FeatureLevel {
 
         let needed = Self::MINIMUM;
         let text = format!(
-            "the cluster is at feature level {self}, and this client needs level {needed}: upgrade the masters first"
+            "the cluster is at feature level {self}, and this client needs level {needed}: \
+             unmount mounts of 0.2.0 and earlier, and upgrade the masters first"
         );
         Err(FsError::new(ErrorCode::ErrorVersion, text))
     }

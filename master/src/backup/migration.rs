@@ -26,57 +26,96 @@ const FOLDER: &str = "before-migration";
 const SURVEY_PAUSE: Duration = Duration::from_secs(1);
 const BACKUP_PAUSE: Duration = Duration::from_secs(10);
 
-/// Returns when the cluster is at the minimum level, or this master does not lead.
-pub async fn run(master: &MasterContext) -> LeaderResult {
+/// Returns when the cluster is at the minimum level, or Raft term `term` is over.
+pub async fn run(master: &MasterContext, term: u64) -> LeaderResult {
     if !master.needs_migration()? {
         return Ok(());
     }
 
+    // A leader in between may have served at the old level, which outdates the backup.
+    let mut leadership = master.node.leadership();
+    let deposed = async { drop(leadership.wait_for(|now| !now.leading || now.term != term).await) };
+
     let result = tokio::select! {
+        biased;
         () = master.stopped() => Err(master.leader().into()),
+        () = deposed => Err(master.leader().into()),
         result = migrate(master) => result,
     };
     master.migration.send_replace(None);
+    master.node.invalidate_space_probe();
     result
 }
 
 async fn migrate(master: &MasterContext) -> LeaderResult {
     let level = master.level()?;
     let backup = loop {
-        master.confirm().await?;
-
-        let blockers = upgrade::ask_masters_for(master, FeatureLevel::MINIMUM).await;
-        if !blockers.is_empty() {
-            report(master, level, &format!("upgrade and start every master: {}", blockers.join("; ")));
-            tokio::time::sleep(SURVEY_PAUSE).await;
-            continue;
-        }
+        wait_for_masters(master, level).await?;
 
         report(master, level, "writing a backup first");
         match write_backup(master, level).await {
             Ok(path) => break path,
             Err(error) => report(master, level, &format!("cannot write a backup first: {error}")),
         }
+
+        // Another master may have the space.
+        master.node.manage_disk_space().await;
         tokio::time::sleep(BACKUP_PAUSE).await;
     };
 
-    // Level 1 has no holds. Nothing is deleted before the term serves, so a hold after the raise is as good.
-    let has_holds = level > FeatureLevel::V1;
-    if has_holds {
-        hold_chunks(master).await?;
+    // Holds begin at level 2.
+    if level < FeatureLevel::V2 {
+        raise(master, FeatureLevel::V2).await?;
     }
-    master.system(system::Op::RaiseLevel(v1::RaiseLevel { level: FeatureLevel::MINIMUM.get() })).await?;
-    if !has_holds {
-        hold_chunks(master).await?;
-    }
+    let held_until = hold_chunks(master).await?;
+    raise(master, FeatureLevel::MINIMUM).await?;
 
-    tracing::info!(from = %level, to = %FeatureLevel::MINIMUM, backup = %backup.display(), "migrated the cluster");
+    // The start of the term has made these, and the old level could not store them.
+    let skips = master.clock.reading().steps.skips;
+    master.system(system::Op::SetTime(v1::SetTime { skips, ..Default::default() })).await?;
+
+    tracing::warn!(
+        from = %level,
+        backup = %backup.display(),
+        held_until = %humantime::format_rfc3339_seconds(held_until.to_system()),
+        "migrated the cluster; to be able to go back, copy this backup out of the data directory"
+    );
     Ok(())
 }
 
-async fn hold_chunks(master: &MasterContext) -> LeaderResult {
-    let until = Timestamp::from_system(master.env.clock.system() + Duration::from_secs(BACKUP_KEEP_S));
-    master.system(system::Op::BeginHold(v1::BeginHold { until: Some(until) })).await.map(drop)
+async fn wait_for_masters(master: &MasterContext, level: FeatureLevel) -> LeaderResult {
+    loop {
+        master.confirm().await?;
+        // An interrupted removal must not leave a member to wait for.
+        if let Err(error) = master.node.maintain_members().await {
+            tracing::debug!(%error, "cannot finish a change of the masters");
+        }
+
+        let blockers = upgrade::ask_masters_for(master, FeatureLevel::MINIMUM).await;
+        if blockers.is_empty() {
+            return Ok(());
+        }
+
+        let blockers = blockers.join("; ");
+        let advice = "to remove a lost one, put the old programs back first";
+        report(master, level, &format!("upgrade and start every master: {blockers}; {advice}"));
+        tokio::time::sleep(SURVEY_PAUSE).await;
+    }
+}
+
+async fn raise(master: &MasterContext, level: FeatureLevel) -> LeaderResult {
+    master.system(system::Op::RaiseLevel(v1::RaiseLevel { level: level.get() })).await.map(drop)
+}
+
+/// Returns the end of the hold.
+async fn hold_chunks(master: &MasterContext) -> LeaderResult<Timestamp> {
+    // The term has not decided the time yet: after a downtime the clock still shows the last logged one.
+    let logged_ms = master.cluster()?.now.map_or(0, Timestamp::millis);
+    let now_ms = logged_ms.max(master.clock.machine_ms());
+
+    let until = Timestamp::from_millis(now_ms + BACKUP_KEEP_S * 1000);
+    master.system(system::Op::BeginHold(v1::BeginHold { until: Some(until) })).await?;
+    Ok(until)
 }
 
 /// Shows the current step in `dfs status`, and logs it if it is new.
@@ -91,14 +130,23 @@ fn report(master: &MasterContext, level: FeatureLevel, step: &str) {
 async fn write_backup(master: &MasterContext, level: FeatureLevel) -> Result<PathBuf, StartError> {
     let env = &master.env;
     let data = master.settings.data.clone();
-    let folder = env.blocking(move || empty_folder(&data)).await.map_err(failed)?;
-    let path = folder.join(format!("level-{level}.backup"));
+    let name = format!("level-{level}.backup");
+    let path = data.join(FOLDER).join(&name);
+
+    let prepared = env.blocking(move || prepare_folder(&data, &name)).await;
+    prepared.map_err(|error| failed(format!("{}: {error}", path.display())))?;
 
     let draft = Draft::new(env, &path)?;
     let mut export = Export::begin(master, None).await.map_err(|status| failed(status.message()))?;
     loop {
         let (bytes, is_last) = export.next().await.map_err(|status| failed(status.message()))?;
         draft.add(env, &bytes).await?;
+        if !master.node.has_disk_space() {
+            return Err(failed(format!(
+                "{}: free some space, or link its folder to another disk",
+                path.display()
+            )));
+        }
         if is_last {
             break;
         }
@@ -109,15 +157,16 @@ async fn write_backup(master: &MasterContext, level: FeatureLevel) -> Result<Pat
     Ok(path)
 }
 
-/// An interrupted attempt may have left a backup, and the old programs may have served since.
-fn empty_folder(data: &Path) -> io::Result<PathBuf> {
+/// Removes the backup and the drafts of an interrupted attempt: the old programs may have served since.
+fn prepare_folder(data: &Path, backup: &str) -> io::Result<()> {
     let folder = data.join(FOLDER);
-    let named = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", folder.display()));
-    if folder.exists() {
-        fs::remove_dir_all(&folder).map_err(named)?;
-    }
+    fs::create_dir_all(&folder)?;
 
-    fs::create_dir(&folder).map_err(named)?;
-    crate::storage::files::sync_dir(data)?;
-    Ok(folder)
+    for entry in fs::read_dir(&folder)? {
+        let entry = entry?;
+        if entry.file_name().as_encoded_bytes().starts_with(backup.as_bytes()) {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    crate::storage::files::sync_dir(data)
 }

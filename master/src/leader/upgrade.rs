@@ -244,8 +244,8 @@ impl BackgroundJob for LevelSurvey {
 /// The level that a new cluster starts at: the newest that the settings allow and all its masters support.
 pub async fn initial_level(master: &MasterContext) -> FeatureLevel {
     let wanted = master.settings.initial_level;
-    if wanted == FeatureLevel::MINIMUM {
-        return wanted;
+    if wanted <= FeatureLevel::MINIMUM {
+        return FeatureLevel::MINIMUM;
     }
 
     let mut found = survey(master).await;

@@ -6,6 +6,7 @@ use crate::backup::{chunk_holds, stream};
 use crate::chunks::gc;
 use crate::chunks::repair::drain;
 use crate::leader::context::MasterContext;
+use crate::leader::membership::rival;
 use crate::leader::signatures::SignatureError;
 use crate::leader::state::LeaderState;
 use crate::leader::supervisor::Supervisor;
@@ -83,7 +84,7 @@ impl AdminService {
 impl v1::admin_server::Admin for AdminService {
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusReply>, Status> {
         if let Some(step) = self.master.migration.borrow().clone() {
-            return Err(Status::unavailable(step));
+            return Err(rival::refusal_while_migrating(&self.master, step));
         }
 
         let term = match self.supervisor.term().await {

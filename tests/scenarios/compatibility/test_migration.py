@@ -1,7 +1,10 @@
 """A leader migrates a cluster below level 7 before it serves. `stored_data` has this for every fixture."""
 
+import re
 import shutil
+import time
 from collections import Counter
+from datetime import datetime
 
 import pytest
 
@@ -39,6 +42,12 @@ def test_it_waits_for_every_master_and_for_a_backup_and_survives_a_crash(sandbox
 
     cluster.start("master-1", "master-2", *cluster.chunkds)
     wait_refused(cluster, "migrating from feature level 4 to 7: upgrade and start every master: master 3")
+    restore = [*cluster.command("master-3"), "restore", sandbox.work / "backup"]
+    shutil.move(cluster.data("master-3"), sandbox.work / "aside")
+    refused(1, "the cluster still serves", *restore)
+    shutil.rmtree(cluster.data("master-3"), ignore_errors=True)
+    shutil.move(sandbox.work / "aside", cluster.data("master-3"))
+
     cluster.start("master-3")
     wait_refused(cluster, "cannot write a backup first")
     cluster.kill(*cluster.masters)
@@ -51,7 +60,8 @@ def test_it_waits_for_every_master_and_for_a_backup_and_survives_a_crash(sandbox
     cluster.start(*cluster.masters)
     cluster.wait_replicated()
     assert cluster.status()["level"] == 7
-    assert (cluster.data(cluster.leader()) / "before-migration").exists()
+    held_until = re.search(r"held_until=(\S+)", "".join(map(cluster.log, cluster.masters)))[1]
+    assert 47 < (datetime.fromisoformat(held_until).timestamp() - time.time()) / 3600 <= 48
     assert any(path.stat().st_size > 1000 for path in backups(cluster))
     verify(cluster, tree)
 
@@ -87,5 +97,5 @@ def test_its_backup_restores_files_that_were_removed_afterwards(sandbox, name):
 
 
 def test_no_new_cluster_begins_below_level_7(sandbox):
-    cluster = Cluster(sandbox, chunkds=0, settings={"initial_level": 6})
-    refused(2, "initial_level = 6 is not supported: remove it", *cluster.command("master-1"))
+    cluster = Cluster(sandbox, chunkds=0, settings={"initial_level": 1}).up()
+    assert (cluster.status()["level"], backups(cluster)) == (7, [])

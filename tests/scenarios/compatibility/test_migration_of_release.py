@@ -1,11 +1,12 @@
 """What a cluster at level 6 gains from its migration. The last release makes the old data."""
 
 import os
+import shutil
 import time
 
 import pytest
 
-from harness.basics import MIB, PROGRAMS, released
+from harness.basics import MIB, PROGRAMS, released, run
 from harness.calls import write_synced
 from harness.clocks import FakeClockCluster
 from harness.loopback import Cluster
@@ -45,6 +46,18 @@ def test_a_new_client_refuses_it_and_leaves_an_old_mount_running(cluster):
     cluster.restart("master-1", programs=PROGRAMS)
     write_synced(top / "later", b"more")
     assert cluster.dfs("cat", "/file", "/later", programs=PROGRAMS).stdout == "datamore"
+
+
+def test_the_old_programs_restore_the_backup(cluster):
+    cluster.dfs("put", "-", "/file", input="data")
+    replace_servers(cluster)
+    cluster.dfs("rm", "/file")
+    cluster.stop("chunkd-1", "master-1")
+
+    backup = shutil.copy(cluster.data("master-1") / "before-migration/level-6.backup", cluster.home)
+    cluster.wipe("master-1")
+    run(*keep_at_level_6(cluster).command("master-1"), "restore", backup)
+    assert (cluster.up().status()["level"], cluster.dfs("cat", "/file").stdout) == (6, "data")
 
 
 def test_quotas_of_users_count_old_files_and_an_old_quota_gets_no_allowance(cluster):

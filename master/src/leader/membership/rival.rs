@@ -3,17 +3,22 @@
 //! A master that was restored, or has created a new file system, may sit at the address of a member of a
 //! group that still serves. The two refuse each other's Raft messages, but clients would reach either.
 
+use crate::leader::context::MasterContext;
 use crate::leader::state::LeaderState;
+use crate::raft::Member;
 use crate::state::{self, restored::Base};
 use dfs_env::Env;
 use dfs_env::rpc::{self, Tuning};
+use dfs_proto::history;
 use dfs_proto::limits::MESSAGE_MAX;
 use dfs_proto::v1::admin_client::AdminClient;
-use dfs_proto::v1::{StatusReply, StatusRequest};
+use dfs_proto::v1::{MasterStatus, StatusReply, StatusRequest};
 use futures::future::join_all;
+use prost::Message;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
+use tonic::{Code, Status};
 
 const ANSWER_TIME: Duration = Duration::from_secs(3);
 /// How long masters that run without a leader are given to elect one.
@@ -27,16 +32,35 @@ enum Answer {
     NoLeader,
 }
 
+/// The answer to `Status` of a leader that migrates. Its details name the group, so that a restore does not
+/// take it for lost.
+pub fn refusal_while_migrating(master: &MasterContext, step: String) -> Status {
+    let describe = |member: Member| MasterStatus {
+        id: member.id,
+        address: member.address,
+        leader: member.leader,
+        ..MasterStatus::default()
+    };
+    let group = StatusReply {
+        cluster_id: master.cluster_id.clone(),
+        history: master.cluster().map(|row| history::of_hash_key(&row.hash_key)).unwrap_or_default(),
+        masters: master.node.status().members.into_iter().map(describe).collect(),
+        ..StatusReply::default()
+    };
+    Status::with_details(Code::Unavailable, step, group.encode_to_vec().into())
+}
+
 /// Asks with a call that every release answers. None: no master is there.
 async fn ask(env: &Env, address: &str) -> Option<Answer> {
     let channel =
         timeout(ANSWER_TIME, rpc::connect_master(env, address, Tuning::default())).await.ok()?.ok()?;
     let mut client = AdminClient::new(channel).max_decoding_message_size(MESSAGE_MAX);
-    let Ok(Ok(reply)) = timeout(ANSWER_TIME, client.status(StatusRequest::default())).await else {
-        return Some(Answer::NoLeader);
+    let status = match timeout(ANSWER_TIME, client.status(StatusRequest::default())).await {
+        Ok(Ok(reply)) => reply.into_inner(),
+        Ok(Err(refusal)) if !refusal.details().is_empty() => StatusReply::decode(refusal.details()).ok()?,
+        Ok(Err(_)) | Err(_) => return Some(Answer::NoLeader),
     };
 
-    let status = reply.into_inner();
     Some(if status.leader.is_empty() {
         Answer::Leads(Box::new(status))
     } else {

@@ -167,8 +167,8 @@ fn resume(
     config.cluster_id.clone_from(&held.header.cluster_id);
     let runtime = dfs_env::runtime::build("dfs")?;
     let client = runtime.block_on(Client::connect(Env::real(), config.clone())).map_err(|error| {
-        // Programs would wait for ever for an identity that was revoked.
-        if error.code == ErrorCode::ErrorAccess {
+        // Programs would wait for ever for an identity that was revoked, or for an upgrade.
+        if matches!(error.code, ErrorCode::ErrorAccess | ErrorCode::ErrorVersion) {
             release(request, &held);
         }
         io::Error::other(error)

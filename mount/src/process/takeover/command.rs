@@ -38,9 +38,7 @@ pub fn run(named: &Path, namespace: &MountNamespace) -> Result<(), Failure> {
 
     let program = own_program(&mount).map_err(|error| failure(&error))?;
     let channel = control_socket::connect(owner, &mount).ok_or_else(|| {
-        failure(
-            &"its process has ended or does not support takeover (release 0.1.0); unmount and mount again",
-        )
+        failure(&"its process has ended or does not support takeover; unmount and mount again")
     })?;
     request(&channel, &program).map_err(|error| failure(&error))
 }
