@@ -70,7 +70,8 @@ def adopt(clone: Path = ROOT) -> None:
     another clone for that of this one.
     """
     stamp = TARGET / "built-from"
-    identity = f"{clone} {(clone / 'Cargo.toml').stat().st_ctime_ns}\n"
+    # A file that no change touches tells a new clone at the same path.
+    identity = f"{clone} {(clone / 'LICENSE').stat().st_ctime_ns}\n"
     if stamp.exists() and stamp.read_text() == identity:
         return
     for profile in (PROFILE, "release"):
