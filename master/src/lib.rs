@@ -1,15 +1,13 @@
 //! The master: the metadata server of dfs. It holds the namespace, permissions and the chunk map, and
 //! replicates them with Raft.
 //!
-//! Each folder uses only folders above it in this table.
+//! This crate has the leader's services. It builds on the state machine ([`state`]), and on consensus with its
+//! stores ([`raft`], [`storage`]). Each folder uses only folders above it in this table.
 //!
 //! | folder | job |
 //! |---|---|
-//! | `state/` | the deterministic state machine: what a command does, what a query returns |
 //! | `time/` | the cluster time, which replaces the machine's wall clock |
 //! | `encryption/` | wrapping keys and data keys |
-//! | `storage/` | the state store, checkpoints and the data directory |
-//! | `raft/` | consensus; it sees commands only through `commands.rs` |
 //! | `leader/` | state common to a term of leadership, and the supervisor of background jobs |
 //! | `timekeeper/` | sets the cluster time from the servers' clocks |
 //! | `chunks/` | chunk daemons, placement, and the jobs that seal, repair, compact and delete chunks |
@@ -26,8 +24,6 @@
 pub mod access;
 pub mod backup;
 pub mod chunks;
-mod cold_reads;
-mod commands;
 mod common_settings;
 pub mod config;
 pub mod encryption;
@@ -36,14 +32,10 @@ mod history;
 mod key_files;
 mod leader;
 mod monitor;
-mod name_journal;
 pub mod namespace;
 mod pacer;
-pub mod raft;
 mod rpc;
 mod space;
-mod start_error;
-pub mod storage;
 mod subsystems;
 mod time;
 mod timekeeper;
@@ -60,10 +52,11 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 pub use config::{Config, ConfigError};
+pub use dfs_master_raft::{self as raft, storage};
 pub use dfs_master_state as state;
 pub use leader::audit_settings::AuditSettings;
 pub use leader::confined_settings::ConfinedSettings;
-pub use start_error::StartError;
+pub use storage::start_error::StartError;
 pub use storage::state_store::StateEngine;
 
 /// How long a stop waits for streams to end, and for everything together.

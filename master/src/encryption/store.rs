@@ -1,8 +1,8 @@
 //! The key store: the keys that a master process holds in the clear, in memory only.
 
 use super::{EncryptionConfig, Fingerprint, KeyError, WrappingKey};
-use crate::start_error::StartError;
 use crate::state::{Kv, keyring};
+use crate::storage::start_error::StartError;
 use bytes::Bytes;
 use dfs_env::Env;
 use dfs_proto::v1::{DataKey, KeyringRow};

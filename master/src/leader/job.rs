@@ -2,7 +2,7 @@
 
 use super::job_status::JobStatus;
 use super::{LeaderError, LeaderResult, NotLeading, store_failed};
-use crate::cold_reads::off_workers;
+use crate::storage::cold_reads::off_workers;
 use dfs_env::Clock;
 use std::sync::Arc;
 use std::time::Duration;

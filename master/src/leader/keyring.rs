@@ -25,6 +25,12 @@ impl From<KeyError> for Status {
     }
 }
 
+impl From<KeyError> for crate::StartError {
+    fn from(error: KeyError) -> Self {
+        Self::Usage(error.0)
+    }
+}
+
 impl From<KeyError> for FsError {
     fn from(error: KeyError) -> Self {
         Self::new(ErrorCode::ErrorIo, error.0)

@@ -423,7 +423,7 @@ impl SessionTables {
 /// same leases, and lose its majority too.
 fn for_leases(count: usize, work: impl FnOnce()) {
     const PROMPT_MAX: usize = 4096;
-    if count > PROMPT_MAX { crate::cold_reads::long_read(work) } else { work() }
+    if count > PROMPT_MAX { crate::storage::cold_reads::long_read(work) } else { work() }
 }
 
 #[cfg(test)]

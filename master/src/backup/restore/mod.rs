@@ -16,7 +16,6 @@ pub(super) mod original;
 
 use super::source::{Source, Summary};
 use crate::raft::log::disk::DiskLog;
-use crate::start_error::StartError;
 use crate::state::feature_level;
 use crate::state::restored::{Base, Restoring};
 use crate::storage::checkpoint::{CheckpointWriter, Checkpoints, snapshot_id};
@@ -24,6 +23,7 @@ use crate::storage::disk_reserve::DiskReserve;
 use crate::storage::files::{self, replace_file, sync_dir};
 use crate::storage::identity::{self, RESTORING};
 use crate::storage::raft_meta::{AppliedRow, LogId, Membership, StoredMembership, Vote, applied_row};
+use crate::storage::start_error::StartError;
 use dfs_env::Env;
 use dfs_proto::FeatureLevel;
 use dfs_proto::v1::ClusterRow;

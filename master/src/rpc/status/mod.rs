@@ -9,11 +9,11 @@ use crate::chunks::nodes::{admission, millis};
 use crate::chunks::repair::queue::RepairProgress;
 use crate::chunks::scanner::plan::ScanSummary;
 use crate::chunks::write_quorum;
-use crate::cold_reads::long_read;
 use crate::leader::{clock_skew, membership, store_failed, upgrade};
 use crate::namespace::sessions::Session;
 use crate::namespace::sessions::expiry::EXPIRY_MARGIN;
 use crate::state;
+use crate::storage::cold_reads::long_read;
 use crate::subsystems::Subsystems;
 use dfs_proto::v1::{
     CompactionStatus, Concern, MasterStatus, NodeStatus, RepairStatus, SessionStatus, StateCacheStatus,
