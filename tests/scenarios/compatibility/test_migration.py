@@ -83,7 +83,7 @@ def test_its_backup_restores_files_that_were_removed_afterwards(sandbox, name):
     for hold in cluster.status()["backups"][:-1]:
         cluster.dfs("backup", "release", hold["backup"])
     cluster.dfs("rm", "-r", "/data")
-    cluster.dfs("trash", "empty", "--yes")
+    cluster.dfs("trash", "empty")
     cluster.dfs("gc")
 
     cluster.stop(*cluster.masters)

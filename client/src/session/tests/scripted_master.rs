@@ -184,6 +184,7 @@ pub fn welcome(session: u64) -> Act {
     let cluster_id = "c".to_owned();
     let version = dfs_proto::PROTOCOL_VERSION;
     let welcome = Welcome {
+        level: dfs_proto::FeatureLevel::NEWEST.get(),
         ttl_ms: 20_000,
         session,
         cluster_id,
