@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from . import cargo, changes, checks, crates, scenarios, scheduler, tools
+from . import cargo, changes, checks, crates, loads, scenarios, scheduler, tools
 from .part import Counting, Outcome, Part, SetupError
 from .paths import ROOT
 from .report import Report
@@ -55,11 +55,11 @@ def timed(report: Report, name: str) -> Iterator[None]:
     report.add(Outcome(name, seconds=time.monotonic() - began, cpu_seconds=cpu_seconds))
 
 
-def rust_part(name: str, binary: cargo.TestBinary, processors: int) -> Part:
+def rust_part(name: str, binary: cargo.TestBinary, load: float) -> Part:
     return Part(
         name,
         [str(binary.path)],
-        load=processors / 2,
+        load=load,
         counting=Counting.LIBTEST,
         env={"CARGO_MANIFEST_DIR": str(binary.package)},
         cwd=binary.package,
@@ -71,7 +71,7 @@ def simulator_part(name: str, binaries: list[cargo.TestBinary], processors: int)
     if binary is None:
         raise SetupError("cargo has not built the simulator")
 
-    part = rust_part(name, binary, processors)
+    part = rust_part(name, binary, processors / 2)
     part.command.append("--show-output")
     part.timeout = 4 * 3600
     part.background = True
@@ -82,10 +82,11 @@ def simulator_part(name: str, binaries: list[cargo.TestBinary], processors: int)
     return part
 
 
-def unit_parts(selected: list[str], binaries: list[cargo.TestBinary], processors: int) -> Iterator[Part]:
+def unit_parts(selected: list[str], binaries: list[cargo.TestBinary], *, full: bool) -> Iterator[Part]:
     for binary in binaries:
         if binary.name != SIMULATOR and f"unit/{binary.package.relative_to(ROOT)}" in selected:
-            yield rust_part(f"unit/{binary.name}", binary, processors)
+            name = f"unit/{binary.name}"
+            yield rust_part(name, binary, loads.load_of(name, full=full))
 
 
 def prepare(selected: list[str], report: Report, processors: int, *, full: bool) -> list[Part]:
@@ -108,7 +109,7 @@ def prepare(selected: list[str], report: Report, processors: int, *, full: bool)
             tests.append(simulator_part(simulations.pop(), cargo.build_optimised_simulator(), processors))
         if simulations or any(scenarios.family(name) == "unit" for name in selected):
             binaries = cargo.build_tests()
-            tests += unit_parts(selected, binaries, processors)
+            tests += unit_parts(selected, binaries, full=full)
             tests += [simulator_part(name, binaries, processors) for name in simulations]
         if need_programs and not programs:
             programs = cargo.build_release() if full else cargo.build_programs()
@@ -117,7 +118,8 @@ def prepare(selected: list[str], report: Report, processors: int, *, full: bool)
     for part in static:
         if part.name in checks.NEED_PROGRAMS:
             part.env.update(env)
-    return [*(scenarios.part(name, env, full=full) for name in chosen), *tests, *static]
+    parts = [*(scenarios.part(name, env, full=full) for name in chosen), *tests, *static]
+    return sorted(parts, key=lambda part: loads.start_order(part.name, part.load))
 
 
 def known_parts(*, full: bool) -> list[str]:
@@ -161,6 +163,7 @@ def main() -> int:
     parser.add_argument("parts", nargs="*", metavar="PART", help="a family such as unit or tier, or one part such as posix/fsx")
     parser.add_argument("--since", metavar="COMMIT", help="where the change begins (default: the upstream branch, or else main)")
     parser.add_argument("--list", action="store_true", help="print the names of the parts and run nothing")
+    parser.add_argument("--record", action="store_true", help="store the parts' timings, by which later runs schedule them")
     parser.add_argument("-v", "--verbose", action="store_true", help="print the output of parts that pass, too")
     arguments = parser.parse_intermixed_args()
     full = "full" in arguments.parts
@@ -191,6 +194,9 @@ def main() -> int:
             scheduler.run(prepare(selected, report, processors, full=full), processors, report.add)
     except (SetupError, OSError) as error:
         report.add(Outcome("setup", failed=1, cause=str(error)))
+
+    if arguments.record and not full:
+        loads.record(report.outcomes, is_whole_gate=not arguments.parts)
     return 0 if report.close() else 1
 
 

@@ -1,89 +1,82 @@
-"""How many processors each scenario keeps busy on average: about its CPU time divided by its duration."""
+"""How many processors each part keeps busy on average, and in which order the parts start.
 
-WAITING = 0.125
-USUAL_LOAD = 0.25
-BUSY = 0.5
+Both follow from `timings.txt`, which `scripts/test --record` updates.
+"""
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from pathlib import Path
+
+from .part import Outcome
+
+FILE = Path(__file__).with_name("timings.txt")
+HEADER = "# Part, seconds and CPU seconds in the gate, on two cores. Written by scripts/test --record.\n"
+
+# Even a part that only waits needs a processor at once when its timers end.
+LEAST_LOAD = 0.125
+UNRECORDED_LOAD = 0.5
 # At full size every scenario has more data.
 LEAST_FULL_LOAD = 0.5
-# At full size these run several tests at once.
-FULL_LOADS: dict[str, float] = {"mirror/site_loss": 1.5}
-
-# The longest come first, so that none runs alone at the end.
-LOADS: dict[str, float] = {
-    "install/from_source": 2,
-    "mount/old_kernel": 1.5,
-    "mount/memory": 2,
+# These assert latencies or progress, so they reserve more than they use.
+RESERVED: dict[str, float] = {
     "bytes/stress": 2,
-    "faults/programs": BUSY,
-    "faults/outages": BUSY,
-    "cluster/repair": WAITING,
-    "cluster/dead_cluster": WAITING,
-    "posix/promises": USUAL_LOAD,
-    "cluster/two_mounts": BUSY,
-    "install/packages": 1,
-    "kubernetes/cluster": 1,
-    "mirror/site_loss": BUSY,
-    "mirror/passes": BUSY,
-    "mirror/failover": BUSY,
-    "mirror/drill": USUAL_LOAD,
-    "mount/crashes": WAITING,
-    "kubernetes/restarts": WAITING,
-    "install/containers": BUSY,
-    "install/three_machines": BUSY,
-    "compatibility/stored_data": BUSY,
-    "tier/copies": WAITING,
-    "tier/restore": WAITING,
-    "tier/objects": USUAL_LOAD,
-    "tier/outages": WAITING,
-    "tier/slow_link": WAITING,
-    "tier/health": WAITING,
-    "tier/providers": WAITING,
-    "cluster/rolling_restart": WAITING,
-    "history/wrong_clock": WAITING,
-    "callers/session_end": WAITING,
-    "callers/signals": WAITING,
-    "reclaiming/dead_bytes": WAITING,
-    "reclaiming/full": WAITING,
-    "replication/maintenance": WAITING,
-    "replication/min_replicas": WAITING,
-    "monitoring/prometheus": WAITING,
-    "erasure/hosts": WAITING,
-    "erasure/repair": WAITING,
-    "access/encryption": WAITING,
-    "access/become_secure": WAITING,
-    "backups/automatic": WAITING,
-    "backups/backup_retention": WAITING,
-    "cluster/bad_input": WAITING,
-    "cluster/dead_masters": WAITING,
-    "masters/addresses": WAITING,
-    "masters/cluster_history": WAITING,
-    "masters/second_cluster": WAITING,
-    "masters/wiped_master": WAITING,
-    "monitoring/monitor": WAITING,
-    # It must read the status within a second of a change, so it starts after the fault tests.
-    "cluster/set": BUSY,
-    "cluster/cut": BUSY,
-    "cluster/chaos": BUSY,
-    "cluster/backup": BUSY,
-    "cluster/kill_chunkd_mid_dd": BUSY,
-    "cluster/quickstart_tree": BUSY,
-    "callers/renames": BUSY,
-    "bytes/mappings": BUSY,
-    "defaults/read_cache": 1,
-    "console/file_pages": BUSY,
-    "console/access_pages": BUSY,
-    "console/operations": BUSY,
-    "console/audit": BUSY,
-    "console/outage": BUSY,
-    "gateway/clients": BUSY,
-    "posix/databases": BUSY,
-    "posix/programs": BUSY,
-    "posix/fsx": BUSY,
-    "posix/model": BUSY,
-    "posix/stress": 1,
-    # These assert latencies, so they reserve more than they use.
+    "cluster/set": 0.5,
     "compatibility/rolling_upgrade": 1,
+    "defaults/read_cache": 1,
+    "faults/outages": 0.5,
+    "faults/programs": 0.5,
     "masters/slow_follower": 1,
     "mount/takeover": 1,
     "replication/slow_disk": 1,
 }
+# These do far more at full size, or run only then.
+FULL_LOADS: dict[str, float] = {
+    "install/from_source": 2,
+    "install/packages": 1,
+    "kubernetes/cluster": 1,
+    "mirror/site_loss": 1.5,
+    "mount/memory": 2,
+    "mount/old_kernel": 1.5,
+}
+
+
+@dataclass(frozen=True)
+class Timing:
+    seconds: float
+    cpu_seconds: float
+
+
+def read(file: Path) -> dict[str, Timing]:
+    rows = (line.split() for line in file.read_text().splitlines() if not line.startswith("#"))
+    return {name: Timing(float(seconds), float(cpu_seconds)) for name, seconds, cpu_seconds in rows}
+
+
+RECORDED = read(FILE)
+
+
+def record(outcomes: Iterable[Outcome], file: Path = FILE, *, is_whole_gate: bool) -> None:
+    """Stores the timings of the parts that have passed. A whole gate also drops the parts that are gone."""
+    ran = {outcome.name: outcome for outcome in outcomes}
+    timings = {name: timing for name, timing in read(file).items() if name in ran or not is_whole_gate}
+    for name, outcome in ran.items():
+        if outcome.passed and not outcome.failed:
+            timings[name] = Timing(outcome.seconds, outcome.cpu_seconds)
+
+    lines = [f"{name} {timing.seconds:.0f} {timing.cpu_seconds:.0f}\n" for name, timing in sorted(timings.items())]
+    file.write_text(HEADER + "".join(lines))
+
+
+def load_of(name: str, *, full: bool) -> float:
+    timing = RECORDED.get(name)
+    used = timing.cpu_seconds / max(timing.seconds, 1) if timing else UNRECORDED_LOAD
+    load = max(used, LEAST_LOAD, RESERVED.get(name, 0))
+    return max(load, LEAST_FULL_LOAD, FULL_LOADS.get(name, 0)) if full else load
+
+
+def start_order(name: str, load: float) -> tuple[float, float]:
+    """A sort key. The longest come first, so that none runs alone at the end.
+
+    A part that needs more than one processor comes before them, because it would never fit in between.
+    """
+    timing = RECORDED.get(name)
+    return (-max(load, 1), -timing.seconds if timing else -float("inf"))

@@ -8,8 +8,7 @@ import os
 from pathlib import Path
 from typing import TypeVar
 
-from . import cargo, tools
-from .loads import FULL_LOADS, LEAST_FULL_LOAD, LOADS, USUAL_LOAD
+from . import cargo, loads, tools
 from .part import Counting, Part, SetupError
 from .paths import ROOT
 
@@ -168,9 +167,7 @@ def releases(name: str) -> set[str]:
 
 
 def names(*, full: bool) -> list[str]:
-    """In the order in which they start."""
-    found = {name for name in FILES if full or not (name in FULL_ONLY or releases(name))}
-    return [name for name in LOADS if name in found] + sorted(found - LOADS.keys())
+    return sorted(name for name in FILES if full or not (name in FULL_ONLY or releases(name)))
 
 
 def install(selected: list[str]) -> None:
@@ -219,9 +216,7 @@ def full_timeout(name: str) -> float:
 def part(name: str, env: dict[str, str], *, full: bool) -> Part:
     files = [str(path) for path in FILES[name]]
     timeout = full_timeout(name) if full else Part.timeout
-    load = LOADS.get(name, USUAL_LOAD)
-    if full:
-        load = FULL_LOADS.get(name, max(load, LEAST_FULL_LOAD))
+    load = loads.load_of(name, full=full)
     if is_script(name):
         return Part(name, files, timeout=timeout, load=load, own_network=family(name) == "cluster", env=env)
 

@@ -12,7 +12,7 @@ from unittest import mock
 
 from testrunner import changes, checks, crates, loads, scenarios, scheduler
 from testrunner.__main__ import choose, known_parts, select
-from testrunner.part import Counting, Part, SetupError
+from testrunner.part import Counting, Outcome, Part, SetupError
 from testrunner.paths import ROOT
 from testrunner.report import Report
 
@@ -143,7 +143,7 @@ class Selection(unittest.TestCase):
 
     def test_the_tables_name_scenarios_that_exist(self):
         known = set(scenarios.names(full=True))
-        self.assertLessEqual({*loads.LOADS, *loads.FULL_LOADS, *scenarios.FULL_WORKERS, *scenarios.FULL_ONLY}, known)
+        self.assertLessEqual({*loads.RESERVED, *loads.FULL_LOADS, *scenarios.FULL_WORKERS, *scenarios.FULL_ONLY}, known)
 
         tables = [scenarios.CRATES, scenarios.EXTRA_PACKAGES, scenarios.FULL_TIMEOUTS, scenarios.NEED_S3_SERVER]
         named = set().union(*tables)
@@ -174,6 +174,26 @@ class Selection(unittest.TestCase):
             for line, language in [("#!/bin/sh -e", "shell"), ("#!/usr/bin/env bash", "shell"), ("#!/usr/bin/python3", "python"), ("sh", None)]:
                 script.write_text(f"{line}\n")
                 self.assertEqual(checks.language(script), language)
+
+
+class Timings(unittest.TestCase):
+    def test_loads_and_order_follow_the_record(self):
+        recorded = {"waits": loads.Timing(100, 1), "works": loads.Timing(10, 8), "mount/takeover": loads.Timing(50, 5)}
+        with mock.patch.object(loads, "RECORDED", recorded):
+            names = ["works", "waits", "new", "mount/takeover", "bytes/stress"]
+            self.assertEqual([loads.load_of(name, full=False) for name in names], [0.8, 0.125, 0.5, 1, 2])
+            names.sort(key=lambda name: loads.start_order(name, loads.load_of(name, full=False)))
+            self.assertEqual(names, ["bytes/stress", "new", "waits", "mount/takeover", "works"])
+
+    def test_only_parts_that_pass_are_recorded(self):
+        outcomes = [Outcome("passes", 4, 2, passed=1), Outcome("fails", 1, 1, failed=1), Outcome("build", 9, 9)]
+        with tempfile.NamedTemporaryFile("w") as file:
+            path = Path(file.name)
+            path.write_text("fails 30 3\ngone 5 5\n")
+            loads.record(outcomes, path, is_whole_gate=False)
+            self.assertEqual(loads.read(path).keys(), {"passes", "fails", "gone"})
+            loads.record(outcomes, path, is_whole_gate=True)
+            self.assertEqual(loads.read(path), {"passes": loads.Timing(4, 2), "fails": loads.Timing(30, 3)})
 
 
 class Changes(unittest.TestCase):
