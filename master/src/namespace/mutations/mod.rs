@@ -1,5 +1,5 @@
 //! Mutations: the request path of a change. It checks the request, recalls conflicting leases, proposes the
-//! command, and grants leases with the response.
+//! command, and grants leases with the response. `try_mutate` calls the stages in their order.
 
 mod admission;
 pub(crate) mod change;
@@ -31,11 +31,10 @@ use dfs_proto::{FsError, InodeNo, SessionId};
 use futures::FutureExt;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::OwnedMutexGuard;
 
 /// How often a mutation checks whether its client's earlier sessions have ended.
 const EARLIER_TICK: Duration = Duration::from_millis(50);
-
-// ---- mutations ----
 
 /// The request fields that accompany a mutation.
 pub struct RequestFields {
@@ -65,43 +64,75 @@ pub fn mutate(
 
 async fn try_mutate(
     link: Arc<SessionLink>,
-    asked: RequestFields,
+    mut asked: RequestFields,
     mut mutation: Mutation,
 ) -> LeaderResult<Answered> {
-    let RequestFields {
+    let seq = asked.seq;
+    if asked.earlier.len() > EARLIER_SESSIONS_MAX {
+        let text = format!("{} earlier sessions", asked.earlier.len());
+        return Err(FsError::new(ErrorCode::ErrorInvalid, text).into());
+    }
+
+    let Some(op) = &mut mutation.op else { return Ok(not_understood(seq)) };
+    mirrors::stamp(&link, op);
+
+    let mut turn = wait_for_turn(&link, &asked, op).await?;
+    if asked.is_fenced && !was_applied(&link, &asked.earlier, seq).await {
+        return Ok(lock_was_lost(seq));
+    }
+
+    let new_inode = claim_reserved_inode(&link, &asked, op).await?;
+    let is_audited = link.namespace.leader.master.settings.audit.enabled;
+    let actor = is_audited.then(|| v1::Actor { uid: link.author(op, &asked.cred), ..link.actor.clone() });
+    let effects = Effects::of(op, asked.behind.is_some());
+
+    let (mut change, leases) = begin_change(&link, &asked, op).await?;
+    let attempt = check_attempt(&link, &mut asked, op, leases)?;
+    let open_inodes = super::charges::open_inodes(&link.namespace, op, asked.behind.as_ref());
+
+    // The next operation must find the new rights in the state.
+    let _turn_until_applied = turn.take_if(|_| attempt == Attempt::Postponed);
+    let follow_up = prepare(&link, &asked, op, attempt, new_inode, &mut change).await?;
+    trash::restrict(&link, &asked.cred, &mut mutation)?;
+
+    let command = Box::new(Command {
+        session: link.session.get(),
         seq,
-        lowest_unanswered,
-        cred,
-        earlier,
-        mut behind,
-        is_fenced,
-        previous_rights,
-        names_wanted,
-    } = asked;
-    if earlier.len() > EARLIER_SESSIONS_MAX {
-        let error = FsError::new(ErrorCode::ErrorInvalid, format!("{} earlier sessions", earlier.len()));
-        return Err(error.into());
-    }
+        lowest_unanswered: asked.lowest_unanswered,
+        cred: Some(asked.cred),
+        body: Some(command::Body::Mutation(mutation)),
+        earlier: asked.earlier,
+        behind: asked.behind,
+        scope: link.rule.scope.clone(),
+        actor,
+        open_inodes,
+        ..Command::default()
+    });
+    let (applied, change) = steps::propose(&link, change, command, turn).await?;
 
-    if let Some(op) = &mut mutation.op {
-        mirrors::stamp(&link, op);
-    }
+    Ok(respond(&link, seq, applied, attempt, change, effects, follow_up).await)
+}
 
-    let Some(op) = &mutation.op else { return Ok(not_understood(seq)) };
+/// Waits until the session's earlier operations are proposed, and checks that it may ask for this one. An
+/// asynchronous operation gets the turn, which it keeps until it is proposed itself.
+async fn wait_for_turn(
+    link: &SessionLink,
+    asked: &RequestFields,
+    op: &mutation::Op,
+) -> LeaderResult<Option<OwnedMutexGuard<()>>> {
     if let mutation::Op::Commit(commit) = op {
-        let ino = InodeNo(commit.ino);
         let now = link.namespace.now();
-        link.namespace.tables().leases.progress(link.session, ino, now);
+        link.namespace.tables().leases.progress(link.session, InodeNo(commit.ino), now);
     }
 
     // Requests are polled in order of arrival, so they get their turns in that order.
-    let mut turn =
-        if behind.is_some() { Some(Arc::clone(&link.async_order).lock_owned().await) } else { None };
+    let behind = asked.behind.as_ref();
+    let turn = if behind.is_some() { Some(Arc::clone(&link.async_order).lock_owned().await) } else { None };
 
     // Check only after taking the turn, because an earlier operation may open the file.
-    if let Err(error) = check_supported(op, behind.as_ref()).and_then(|()| check_opens(&link, op)) {
+    if let Err(error) = check_supported(op, behind).and_then(|()| check_opens(link, op)) {
         // The operation that opens the file may have been held back too.
-        let needs = behind.as_ref().map_or(0, |behind| behind.needs);
+        let needs = behind.map_or(0, |behind| behind.needs);
         let held_back =
             needs != 0 && !state::is_made(&*link.namespace.kv(), link.session, needs).unwrap_or(true);
         let error: FsError = if held_back { ErrorCode::ErrorHeldBack.into() } else { error };
@@ -116,135 +147,174 @@ async fn try_mutate(
 
     if behind.is_some() {
         // Wait here: resent one by one, the operations would lose their order.
-        ended(&link, &earlier).await;
+        ended(link, &asked.earlier).await;
     }
-    if is_fenced && !was_applied(&link, &earlier, seq).await {
-        return Ok(lock_was_lost(seq));
+    Ok(turn)
+}
+
+/// The inode that an asynchronous create makes. A client that names a number which it has not reserved gets
+/// no right to that inode.
+async fn claim_reserved_inode(
+    link: &SessionLink,
+    asked: &RequestFields,
+    op: &mutation::Op,
+) -> LeaderResult<Option<InodeNo>> {
+    let (Some(behind), mutation::Op::Create(_)) = (&asked.behind, op) else { return Ok(None) };
+
+    let ino = InodeNo(behind.ino);
+    let is_reserved = state::may_number(&*link.namespace.kv(), link.session, &asked.earlier, asked.seq, ino)
+        .map_err(|error| store_failed("checking a reserved inode number", &error))?;
+    if !is_reserved {
+        return Ok(None);
     }
 
-    let makes = match (&behind, op) {
-        (Some(behind), mutation::Op::Create(_)) => {
-            let ino = InodeNo(behind.ino);
-            // A client that names a number it has not reserved gets no right to that inode.
-            let may = state::may_number(&*link.namespace.kv(), link.session, &earlier, seq, ino);
-            may.map_err(|error| store_failed("checking a reserved inode number", &error))?.then_some(ino)
-        }
-        _ => None,
+    if asked.earlier.is_empty() {
+        grant_for_create(link, ino).await?;
+    }
+    Ok(Some(ino))
+}
+
+/// How a change has got the inodes that it touches for itself.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Leases {
+    /// The session has write leases on all of them.
+    Own,
+    /// The leases of other sessions were recalled.
+    Recalled,
+}
+
+async fn begin_change(
+    link: &Arc<SessionLink>,
+    asked: &RequestFields,
+    op: &mutation::Op,
+) -> LeaderResult<(Change, Leases)> {
+    let behind = asked.behind.as_ref();
+    if let Some(change) = behind.and_then(|behind| Change::begin_under_leases(link, op, behind)) {
+        return Ok((change, Leases::Own));
+    }
+
+    let admitted = if behind.is_some() {
+        Ok(admission::Admission::default())
+    } else {
+        Box::pin(admission::admit(link, op, &asked.cred, asked.seq, &asked.earlier)).await
     };
+    let change = Change::begin(link, op, behind, asked.names_wanted, admitted).await?;
+    Ok((change, Leases::Recalled))
+}
 
-    if let Some(ino) = makes.filter(|_| earlier.is_empty()) {
-        grant_for_create(&link, ino).await?;
-    }
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Attempt {
+    /// It was not applied before, or it runs under the session's own leases and so grants none either way.
+    First,
+    /// It has a recorded response, which may be stale: other sessions may have made changes since.
+    Repeated,
+    /// A change of rights that has lost its lease, and now takes effect after another client's change.
+    Postponed,
+}
 
-    let is_audited = link.namespace.leader.master.settings.audit.enabled;
-    let actor = is_audited.then(|| v1::Actor { uid: link.author(op, &cred), ..link.actor.clone() });
-    let effects = Effects::of(op, behind.is_some());
-
-    let leased_change = behind.as_ref().and_then(|behind| Change::begin_under_leases(&link, op, behind));
-    let holds_leases = leased_change.is_some();
-    let mut change = match leased_change {
-        Some(change) => change,
-        None => {
-            let admitted = if behind.is_some() {
-                Ok(admission::Admission::default())
-            } else {
-                Box::pin(admission::admit(&link, op, &cred, seq, &earlier)).await
-            };
-            Change::begin(&link, op, behind.as_ref(), names_wanted, admitted).await?
-        }
-    };
-
-    // The recorded response of a repeated mutation may be stale: other sessions may have made changes since.
-    let sessions = earlier.iter().map(|before| SessionId(before.session)).chain([link.session]);
-    // An operation under the session's own write leases grants no leases, repeated or not.
-    let repeated = !holds_leases
-        && state::is_answered(&*link.namespace.kv(), sessions, seq)
+/// Tells a repetition from a first attempt, and refuses a first one that comes too late.
+fn check_attempt(
+    link: &SessionLink,
+    asked: &mut RequestFields,
+    op: &mutation::Op,
+    leases: Leases,
+) -> LeaderResult<Attempt> {
+    let kv = link.namespace.kv();
+    let sessions = asked.earlier.iter().map(|before| SessionId(before.session)).chain([link.session]);
+    let is_repeated = leases == Leases::Recalled
+        && state::is_answered(&*kv, sessions, asked.seq)
             .map_err(|error| store_failed("looking up a recorded response", &error))?;
 
-    if let Some(mutation::Op::Commit(commit)) = &mutation.op
+    if let mutation::Op::Commit(commit) = op
         && commit.prepare
     {
-        check_prepared(&link, commit, repeated)?;
+        check_prepared(link, commit, is_repeated)?;
+    }
+    if is_repeated {
+        return Ok(Attempt::Repeated);
     }
 
-    let is_replayed = !earlier.is_empty();
-    let mut is_postponed = false;
-    if let Some(behind) = behind.as_mut().filter(|_| !repeated && (is_replayed || !holds_leases)) {
-        let kv = link.namespace.kv();
-        if let Some(time) =
-            previous_rights.and_then(|rights| overtaken::postponed_to(&*kv, op, behind, rights))
-        {
-            behind.made = Some(time);
-            is_postponed = true;
-        } else if overtaken::is_overtaken(&*kv, op, behind, is_replayed) {
-            let text = "another client has changed the file since its lease was lost";
-            return Err(FsError::new(ErrorCode::ErrorConflict, text).into());
-        }
+    let is_replayed = !asked.earlier.is_empty();
+    let Some(behind) = &mut asked.behind else { return Ok(Attempt::First) };
+    if leases == Leases::Own && !is_replayed {
+        return Ok(Attempt::First);
     }
 
-    let open_inodes = super::charges::open_inodes(&link.namespace, op, behind.as_ref());
-    if let Some(op) = mutation.op.as_mut().filter(|_| !repeated) {
-        link.confinement().safeguard(op, &cred, behind.is_some())?;
+    if let Some(time) =
+        asked.previous_rights.and_then(|rights| overtaken::postponed_to(&*kv, op, behind, rights))
+    {
+        behind.made = Some(time);
+        return Ok(Attempt::Postponed);
+    }
+    if overtaken::is_overtaken(&*kv, op, behind, is_replayed) {
+        let text = "another client has changed the file since its lease was lost";
+        return Err(FsError::new(ErrorCode::ErrorConflict, text).into());
+    }
+    Ok(Attempt::First)
+}
+
+/// What is left to do for an operation once it is applied.
+struct FollowUp {
+    appends: Appends,
+    creating: Option<Creating>,
+    committing: Option<u64>,
+    is_link: bool,
+}
+
+/// Does the work that needs the leader's memory, such as placement.
+async fn prepare(
+    link: &Arc<SessionLink>,
+    asked: &RequestFields,
+    op: &mut mutation::Op,
+    attempt: Attempt,
+    new_inode: Option<InodeNo>,
+    change: &mut Change,
+) -> LeaderResult<FollowUp> {
+    let is_new = attempt != Attempt::Repeated;
+    if is_new {
+        link.confinement().safeguard(op, &asked.cred, asked.behind.is_some())?;
     }
 
-    // The next operation must find the new rights in the state.
-    let _turn_until_applied = turn.take_if(|_| is_postponed);
-    let mut appends = Appends::None;
-    let mut creating = None;
-    let mut committing = None;
-
-    match &mut mutation.op {
-        Some(mutation::Op::AllocChunks(alloc)) => {
-            appends = Appends::All;
-            alloc.nonce = link.namespace.chunks.new_nonce();
-            change.pending_replicas = Some(place(&link.namespace.chunks, alloc).await?);
+    let chunks = &link.namespace.chunks;
+    let mut follow_up = FollowUp { appends: Appends::None, creating: None, committing: None, is_link: false };
+    match op {
+        mutation::Op::AllocChunks(alloc) => {
+            follow_up.appends = Appends::All;
+            alloc.nonce = chunks.new_nonce();
+            change.pending_replicas = Some(place(chunks, alloc).await?);
         }
-        Some(mutation::Op::Create(create)) if create.open => {
-            creating = Some(Creating::begin(&link, makes, cred.uid));
+        mutation::Op::Create(create) if create.open => {
+            follow_up.creating = Some(Creating::begin(link, new_inode, asked.cred.uid));
         }
-        Some(mutation::Op::CopyRange(copy)) if !repeated => {
-            write_quorum::check_copy(&link.namespace.chunks, copy)?;
-        }
-        Some(mutation::Op::SetAttr(set)) if !repeated => {
-            host_loss::check_policy(&link.namespace.chunks, set)?;
-        }
-        Some(mutation::Op::Commit(commit)) => committing = Some(commit.ino),
-        Some(
-            mutation::Op::Create(_)
-            | mutation::Op::CopyRange(_)
-            | mutation::Op::Unlink(_)
-            | mutation::Op::Rename(_)
-            | mutation::Op::Link(_)
-            | mutation::Op::SetAttr(_)
-            | mutation::Op::SetXattr(_)
-            | mutation::Op::RemoveXattr(_)
-            | mutation::Op::Fallocate(_)
-            | mutation::Op::Tree(_)
-            | mutation::Op::Touch(_)
-            | mutation::Op::ReserveInos(_),
-        )
-        | None => {}
+        mutation::Op::CopyRange(copy) if is_new => write_quorum::check_copy(chunks, copy)?,
+        mutation::Op::SetAttr(set) if is_new => host_loss::check_policy(chunks, set)?,
+        mutation::Op::Commit(commit) => follow_up.committing = Some(commit.ino),
+        mutation::Op::Link(_) => follow_up.is_link = true,
+        mutation::Op::Create(_)
+        | mutation::Op::CopyRange(_)
+        | mutation::Op::Unlink(_)
+        | mutation::Op::Rename(_)
+        | mutation::Op::SetAttr(_)
+        | mutation::Op::SetXattr(_)
+        | mutation::Op::RemoveXattr(_)
+        | mutation::Op::Fallocate(_)
+        | mutation::Op::Tree(_)
+        | mutation::Op::Touch(_)
+        | mutation::Op::ReserveInos(_) => {}
     }
+    Ok(follow_up)
+}
 
-    trash::restrict(&link, &cred, &mut mutation)?;
-
-    let opening = creating.is_some();
-    let linking = matches!(mutation.op, Some(mutation::Op::Link(_)));
-    let command = Box::new(Command {
-        session: link.session.get(),
-        seq,
-        lowest_unanswered,
-        cred: Some(cred),
-        body: Some(command::Body::Mutation(mutation)),
-        earlier,
-        behind,
-        scope: link.rule.scope.clone(),
-        actor,
-        open_inodes,
-        ..Command::default()
-    });
-
-    let (applied, change) = steps::propose(&link, change, command, turn).await?;
+/// Updates the leader's tables from the outcome, ends the change, and grants leases with the response.
+async fn respond(
+    link: &Arc<SessionLink>,
+    seq: u64,
+    applied: Applied,
+    attempt: Attempt,
+    change: Change,
+    effects: Effects,
+    follow_up: FollowUp,
+) -> Answered {
     let mut answer = match applied {
         Applied::Answer(answer) => answer,
         Applied::System(_) => {
@@ -252,28 +322,32 @@ async fn try_mutate(
         }
     };
 
+    let FollowUp { appends, creating, committing, is_link } = follow_up;
+    let is_created = matches!(&answer.body, Some(Body::Entry(entry)) if entry.created);
+    let opens_new_file = creating.is_some() && is_created;
     if let Some(ino) = committing {
         link.quorum_retries.limit(ino, &mut answer, link.namespace.now());
     }
-    effects.applied(&link, &answer);
-    settle(&link, &answer, creating, linking);
 
+    effects.applied(link, &answer);
+    settle(link, &answer, creating, is_link);
     if let Some(Body::Inos(range)) = &answer.body {
-        note_reserved(&link, range);
+        note_reserved(link, range);
     }
 
-    let created = matches!(&answer.body, Some(Body::Entry(entry)) if entry.created);
-    if repeated {
+    let granted = if attempt == Attempt::Repeated {
         drop(change);
-        effects.ended(&link, &answer).await;
-        link.namespace.chunks.complete(link.holder(), &mut answer, appends);
-        return Ok(reply(seq, answer));
-    }
-
-    let (seen, leases) = change.end(&answer, opening && created);
-    effects.ended(&link, &answer).await;
+        None
+    } else {
+        Some(change.end(&answer, opens_new_file))
+    };
+    effects.ended(link, &answer).await;
     link.namespace.chunks.complete(link.holder(), &mut answer, appends);
-    Ok(leased(seq, Shown { answer, seen, leases }))
+
+    match granted {
+        Some((seen, leases)) => leased(seq, Shown { answer, seen, leases }),
+        None => reply(seq, answer),
+    }
 }
 
 /// Refuses a mutation that must not reach the lease table.
