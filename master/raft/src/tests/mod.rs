@@ -2,6 +2,7 @@
 
 mod bit_flips;
 mod cluster;
+mod fixtures;
 mod membership;
 mod one_master;
 mod proposals;
