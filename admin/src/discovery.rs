@@ -6,11 +6,11 @@
 use crate::error::{Error, NoLeader, ProbeError};
 use crate::requests::admin;
 use dfs_env::Env;
-use dfs_env::rpc::{Tuning, connect_master};
-use dfs_env::tls::known_masters::KnownMasters;
-use dfs_env::tls::renewal;
 use dfs_proto::v1::identities_client::IdentitiesClient;
 use dfs_proto::v1::{RenewRequest, StatusReply, StatusRequest};
+use dfs_transport::rpc::{Tuning, connect_master};
+use dfs_transport::tls::known_masters::KnownMasters;
+use dfs_transport::tls::renewal;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use std::collections::VecDeque;

@@ -1,8 +1,8 @@
 //! The errors of admin calls, and their form in the client library.
 
-use dfs_env::rpc::root_cause;
 use dfs_proto::FsError;
 use dfs_proto::v1::ErrorCode;
+use dfs_transport::rpc::root_cause;
 use std::time::Duration;
 use std::{fmt, io};
 use tonic::{Code, Status};

@@ -3,10 +3,11 @@
 
 use crate::policy::RETRY_INTERVAL;
 use dfs_env::Env;
-use dfs_env::rpc::{Tuning, connect_master, root_cause};
 use dfs_proto::access::join_token::JoinToken;
 use dfs_proto::v1::identities_client::IdentitiesClient;
 use dfs_proto::v1::{JoinReply, JoinRequest};
+use dfs_transport::rpc::{Tuning, connect_master, root_cause};
+use dfs_transport::tls::WithTls;
 use std::io;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};

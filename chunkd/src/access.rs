@@ -2,14 +2,15 @@
 
 use crate::{Config, StartError};
 use dfs_env::Env;
-use dfs_env::rpc::IdentifiedPeer;
-use dfs_env::tls::{Credential, MutualTls};
 use dfs_proto::access::Authentication;
 use dfs_proto::access::scoped_token::{self, Grant, WHOLE};
 use dfs_proto::token::{ClusterKey, Rights, TokenError};
 use dfs_proto::v1::Locator;
 use dfs_proto::v1::{ErrorCode, Role, TokenPolicy};
 use dfs_proto::{ChunkId, FsError, FsResult};
+use dfs_transport::rpc::IdentifiedPeer;
+use dfs_transport::tls::WithTls;
+use dfs_transport::tls::{Credential, MutualTls};
 use parking_lot::{RwLock, RwLockReadGuard};
 use tonic::Status;
 

@@ -21,14 +21,14 @@ use crate::store::load::LoadMeter;
 use crate::store::queue::ChunkCommand;
 use dfs_env::Env;
 use dfs_env::defect::{self, Defect};
-use dfs_env::rpc::{self, Tuning};
-use dfs_env::tls::known_masters::KnownMasters;
-use dfs_env::tls::renewal::renew_if_expired;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::{
     CONNECT_MS, HEARTBEAT_MS, MASTER_ADDRESSES_MAX, MESSAGE_MAX, NODE_DEAD_MS, ORDERS_AT_ONCE, REPORT_CHUNKS,
 };
 use dfs_proto::{ChunkId, Epoch, FeatureLevel, FsError, FsResult, Versions, v1};
+use dfs_transport::rpc::{self, Tuning};
+use dfs_transport::tls::known_masters::KnownMasters;
+use dfs_transport::tls::renewal::renew_if_expired;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;

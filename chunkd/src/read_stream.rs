@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 use dfs_env::Env;
-use dfs_env::rpc::{self, Tuning};
 use dfs_proto::checksum::crc32c;
 use dfs_proto::limits::{CONNECT_MS, FETCH_TOKEN_MS, MESSAGE_MAX};
 use dfs_proto::token::{ClusterKey, Rights};
 use dfs_proto::v1::chunk_client::ChunkClient;
 use dfs_proto::v1::{self, ErrorCode};
 use dfs_proto::{ChunkId, FsError, FsResult, PROTOCOL_VERSION, SessionId};
+use dfs_transport::rpc::{self, Tuning};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;

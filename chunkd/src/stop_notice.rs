@@ -2,10 +2,10 @@
 //! credential, and also reaches a leader that is elected while the machine shuts down.
 
 use crate::control_stream::ControlStream;
-use dfs_env::rpc::{self, Tuning};
 use dfs_proto::limits::MESSAGE_MAX;
 use dfs_proto::v1::control_client::ControlClient;
 use dfs_proto::v1::{NodeFrame, NodeHello, OrderFrame};
+use dfs_transport::rpc::{self, Tuning};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use std::time::Duration;

@@ -4,9 +4,9 @@ mod common;
 
 use common::*;
 use dfs_env::Env;
-use dfs_env::rpc::{self, Tuning};
 use dfs_proto::error::ErrorCode;
 use dfs_proto::{FsError, v1};
+use dfs_transport::rpc::{self, Tuning};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;

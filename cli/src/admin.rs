@@ -6,6 +6,7 @@ use crate::error::CliError;
 use dfs_admin::{Client, NoLeader, Policy};
 use dfs_client::v1::{OverviewReply, OverviewRequest, StatusReply, StatusRequest};
 use dfs_proto::token::ClusterKey;
+use dfs_transport::tls::MutualTls;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -32,7 +33,7 @@ impl KeyFile {
     /// The key to sign with. None: a credential replaces it.
     pub fn key(&self, context: &Context) -> Result<Option<ClusterKey>> {
         let is_implied = self.cluster_key_file.as_os_str() == DEFAULT_KEY_FILE;
-        let has_credential = is_implied && context.network()?.net.mutual_tls().is_some();
+        let has_credential = is_implied && MutualTls::of(&context.network()?).is_some();
         (!has_credential).then(|| self.read(context)).transpose()
     }
 

@@ -8,7 +8,7 @@ use crate::{Result, settings};
 use dfs_client::ClientConfig;
 use dfs_client::settings::CREDENTIAL_VARIABLE;
 use dfs_env::Env;
-use dfs_env::tls::Credential;
+use dfs_transport::tls::Credential;
 use std::path::{Path, PathBuf};
 
 /// The global options and output settings that every command receives.

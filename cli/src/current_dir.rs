@@ -2,7 +2,7 @@
 
 use crate::error::{About, CliError};
 use crate::{Result, settings};
-use dfs_env::tls::private_file::PrivateFile;
+use dfs_transport::tls::private_file::PrivateFile;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;

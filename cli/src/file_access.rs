@@ -9,6 +9,7 @@ use dfs_client::{Client, ClientConfig, InodeNo};
 use dfs_env::Env;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits;
+use dfs_transport::tls::MutualTls;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::OnceCell;
@@ -81,7 +82,7 @@ impl Remote {
         let identity = config
             .secured(env.clone())
             .ok()
-            .and_then(|env| Some(env.net.mutual_tls()?.credential().subject.name.clone()));
+            .and_then(|env| Some(MutualTls::of(&env)?.credential().subject.name.clone()));
         let client = Client::connect(env, config).await.map_err(|error| {
             CliError::Failed(format!("cannot reach the cluster at {masters}: {}", reason(&error)))
         })?;

@@ -42,7 +42,7 @@ fn main() -> ExitCode {
 
     // The flag asks for these very masters, while the variable is a setting.
     if cli.masters != std::env::var(dfs_client::settings::MASTERS_VARIABLE).ok() {
-        dfs_env::tls::known_masters::disable();
+        dfs_transport::tls::known_masters::disable();
     }
 
     let level = if cli.verbose { "dfs=debug,dfs_client=debug" } else { "off" };

@@ -2,8 +2,9 @@
 
 use crate::credential_search;
 use dfs_env::Env;
-use dfs_env::tls::{Credential, MutualTls};
 use dfs_proto::limits;
+use dfs_transport::tls::WithTls;
+use dfs_transport::tls::{Credential, MutualTls};
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -86,7 +87,7 @@ impl ClientConfig {
         let load = |path: PathBuf| Credential::load(&env, &path).map(|credential| (credential, path));
         let own = || credential_search::find(&self.masters).map(load).transpose();
         let credential = match &self.authority_file {
-            None if env.net.mutual_tls().is_some() => None,
+            None if MutualTls::of(&env).is_some() => None,
             None => own()?,
             Some(path) => {
                 let named =

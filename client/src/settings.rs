@@ -4,8 +4,8 @@
 use crate::ClientConfig;
 use dfs_env::Env;
 use dfs_env::settings::Overrides;
-use dfs_env::tls::Credential;
 use dfs_proto::units::ByteSize;
+use dfs_transport::tls::Credential;
 use serde::Deserialize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

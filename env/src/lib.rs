@@ -6,7 +6,6 @@
 
 pub mod allocator;
 pub mod bucket;
-pub mod chunk_stream;
 pub mod clock;
 pub mod defect;
 pub mod disk;
@@ -15,18 +14,16 @@ mod eager_task;
 pub mod log_rate_limit;
 pub mod mountinfo;
 pub mod net;
-pub mod rpc;
+pub mod peer;
 pub mod runtime;
 pub mod settings;
 mod time_slice;
-pub mod tls;
 
 pub use clock::Clock;
 pub use disk::{Disk, DiskFile};
 pub use eager_task::{begin, hand_over, spawn_eager};
 pub use log_rate_limit::LogRateLimit;
 pub use net::{Listener, Net, Stream};
-pub use tls::Tls;
 
 use std::sync::Arc;
 

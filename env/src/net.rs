@@ -1,11 +1,12 @@
 //! Network abstraction: byte streams between processes, and their TCP implementation.
 
 use crate::bucket::ObjectStore;
+use crate::peer::PeerIdentity;
 use crate::time_slice::time_sliced;
-use crate::tls::{MutualTls, PeerIdentity};
 use async_trait::async_trait;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use std::any::Any;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -23,7 +24,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream for T {}
 
 /// A network.
 #[async_trait]
-pub trait Net: Send + Sync + 'static {
+pub trait Net: Any + Send + Sync {
     /// Connects to `host:port`. The caller bounds the wait.
     async fn dial(&self, address: &str) -> io::Result<Box<dyn Stream>>;
     /// Listens on `host:port`; port 0 takes a free one.
@@ -36,11 +37,6 @@ pub trait Net: Send + Sync + 'static {
 
     /// The bucket that a simulated network puts in place of every real one.
     fn simulated_bucket(&self) -> Option<Arc<dyn ObjectStore>> {
-        None
-    }
-
-    /// This network, if it has a credential.
-    fn mutual_tls(&self) -> Option<&MutualTls> {
         None
     }
 }

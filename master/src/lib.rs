@@ -40,8 +40,8 @@ mod subsystems;
 mod time;
 mod timekeeper;
 
-use dfs_env::rpc::{Tuning, incoming_identified, server as grpc_server};
 use dfs_env::{Env, Listener};
+use dfs_transport::rpc::{Tuning, incoming_identified, server as grpc_server};
 use futures::future::BoxFuture;
 use leader::context::{MasterContext, Settings};
 use leader::supervisor::{self, Supervisor};

@@ -13,6 +13,7 @@ use dfs_proto::limits::BACKUP_KEEP_MAX_S;
 use dfs_proto::v1::Role;
 use dfs_telemetry::Program;
 use dfs_telemetry::logging::{self, Destination, Filter};
+use dfs_transport::tls::WithTls;
 use sd_notify::NotifyState;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -252,7 +253,7 @@ async fn run_command(env: Env, config: &Config, command: Command) -> Result<Stri
         Command::Credential { name, role, out } => {
             offline::credential(&env, config, &name, Role::named(&role).unwrap_or_default(), &out)
         }
-        Command::Authority => dfs_env::tls::authority_pem(&config.key)
+        Command::Authority => dfs_transport::tls::authority_pem(&config.key)
             .map(|certificate| certificate.trim_end().to_owned())
             .map_err(|error| StartError::Failed(format!("cannot make a certificate: {error}"))),
     }

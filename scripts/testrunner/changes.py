@@ -12,7 +12,7 @@ from .paths import ROOT
 # A few seeds of the simulator. The gate runs `sim` instead.
 FEW_SEEDS = "sim/seeds"
 # These run in the simulator.
-SIMULATED = {"proto", "env", "telemetry", "chunkfile", "bucket", "master", "chunkd", "client", "mirror"}
+SIMULATED = {"proto", "env", "transport", "telemetry", "chunkfile", "bucket", "master", "chunkd", "client", "mirror"}
 RUST_CHECKS = ["check/format", "check/clippy", "check/doc", "check/layout"]
 LINTERS = {"shell": ["check/shellcheck"], "python": ["check/ruff", "check/mypy"]}
 
@@ -27,7 +27,8 @@ RULES: dict[str, list[str]] = {
     ".shellcheckrc": ["check/shellcheck"],
     "proto/*": ["compatibility/stored_data", "cluster/garbage"],
     "proto/proto/*": ["check/buf"],
-    "env/*": ["cluster/tls", "cluster/garbage"],
+    "env/*": ["cluster/bad_input"],
+    "transport/*": ["cluster/tls", "cluster/garbage", "access/access"],
     "telemetry/*": ["monitoring/prometheus"],
     "admin/*": ["commands/administration", "cluster/dead_masters"],
     "bucket/*": ["tier/objects", "tier/providers"],

@@ -2,11 +2,11 @@
 
 use crate::logging;
 use dfs_env::clock::{Clock, SystemClock};
-use dfs_env::rpc::IdentifiedPeer;
 use dfs_proto::limits::PROOF_MS;
 use dfs_proto::token::ClusterKey;
 use dfs_proto::v1::logs_server::{Logs, LogsServer};
 use dfs_proto::v1::{LogLine, ReadLogReply, ReadLogRequest, Timestamp};
+use dfs_transport::rpc::IdentifiedPeer;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::{Arc, LazyLock};

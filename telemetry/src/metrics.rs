@@ -1,6 +1,7 @@
 //! Prometheus metrics: counters, and the exposition that is built for each scrape.
 
 use dfs_env::Env;
+use dfs_transport::tls::MutualTls;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::{counter, gauge};
 use prometheus_client::registry::{Metric, Registry};
@@ -120,7 +121,7 @@ impl Scrape {
 
     /// Adds the expiry of the process's certificate, if it has one.
     pub fn certificate(&mut self, env: &Env) {
-        if let Some(tls) = env.net.mutual_tls() {
+        if let Some(tls) = MutualTls::of(env) {
             self.gauge(
                 "certificate_expiry_timestamp_seconds",
                 "When the certificate of this process expires",

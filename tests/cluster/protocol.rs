@@ -6,7 +6,6 @@ mod access;
 use bytes::Bytes;
 use dfs_client::{Client, ClientConfig, Cred, InodeNo, OpenFlags, Privileges};
 use dfs_env::Env;
-use dfs_env::rpc::{Tuning, connect};
 use dfs_proto::checksum::unit_checksums;
 use dfs_proto::limits::RECORD_MAX;
 use dfs_proto::token::{ClusterKey, Rights};
@@ -16,6 +15,7 @@ use dfs_proto::v1::control_client::ControlClient;
 use dfs_proto::v1::session_client::SessionClient;
 use dfs_proto::v1::{self, ErrorCode, Failure};
 use dfs_proto::{ChunkId, PROTOCOL_VERSION, SessionId};
+use dfs_transport::rpc::{Tuning, connect};
 use std::path::Path;
 use std::time::Duration;
 

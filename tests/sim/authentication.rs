@@ -4,10 +4,10 @@
 use crate::encryption::FIRST_SEED;
 use crate::world;
 use dfs_env::Env;
-use dfs_env::tls::authority::Authorities;
-use dfs_env::tls::{Credential, MutualTls};
 use dfs_proto::access::{Authentication, CERTIFICATE_LIFETIME_S};
 use dfs_proto::v1::{self, Role};
+use dfs_transport::tls::authority::Authorities;
+use dfs_transport::tls::{Credential, MutualTls};
 use std::path::PathBuf;
 
 pub const REGISTERED: &str = "an identity was registered";

@@ -3,11 +3,11 @@
 
 use crate::world;
 use dfs_env::Env;
-use dfs_env::rpc::{Tuning, connect};
 use dfs_master::encryption::{EncryptionConfig, KeySource};
 use dfs_proto::v1::admin_client::AdminClient;
 use dfs_proto::v1::keys_request::Action;
 use dfs_proto::v1::{KeysRequest, StatusRequest};
+use dfs_transport::rpc::{Tuning, connect};
 use std::path::Path;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};

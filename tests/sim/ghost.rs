@@ -3,9 +3,9 @@
 
 use crate::disk::SimDisk;
 use crate::env::{Clocks, env};
-use dfs_env::rpc::{self, Tuning};
 use dfs_proto::v1::control_server::{Control, ControlServer};
 use dfs_proto::v1::{DeleteOrder, NodeFrame, NodeWelcome, Order, OrderFrame, order};
+use dfs_transport::rpc::{self, Tuning};
 use futures::stream::BoxStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

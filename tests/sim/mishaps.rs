@@ -10,7 +10,6 @@ use crate::workload::{Model, Violation, Workload, verify_dir};
 use crate::world;
 use dfs_client::{Client, ClientConfig};
 use dfs_env::Env;
-use dfs_env::rpc::{Tuning, connect};
 use dfs_master::state;
 use dfs_master::storage::SimStorage;
 use dfs_proto::v1::admin_client::AdminClient;
@@ -21,6 +20,7 @@ use dfs_proto::v1::{
     TakeBackupRequest,
 };
 use dfs_proto::{ChunkId, InodeNo};
+use dfs_transport::rpc::{Tuning, connect};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use std::cell::Cell;
 use std::error::Error;

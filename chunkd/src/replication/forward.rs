@@ -10,10 +10,10 @@
 //! Every forwarded request completes in bounded time: the other daemon responds, or the stream is abandoned.
 
 use dfs_env::Env;
-use dfs_env::chunk_stream::{self, Incoming, Sender};
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::{APPEND_STREAM_REQUESTS, FORWARD_IDLE_MS, FORWARD_PROGRESS_MS, FORWARD_REQUESTS};
 use dfs_proto::{FsError, FsResult, v1};
+use dfs_transport::chunk_stream::{self, Incoming, Sender};
 use futures::future::FusedFuture;
 use futures::{FutureExt, TryStreamExt};
 use parking_lot::Mutex;

@@ -8,11 +8,11 @@
 use super::{Context, RequestValidator};
 use crate::store::append::NewRecord;
 use crate::store::durable::WriteProgress;
-use dfs_env::chunk_stream::{FrameSender, Incoming};
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::{APPEND_STREAM_REQUESTS, RECORD_MAX, REPLICAS_MAX};
 use dfs_proto::{ByteLen, ByteOffset, ChunkId, Epoch, FsError, FsResult, InodeNo, v1};
 use dfs_telemetry::trace::Operation;
+use dfs_transport::chunk_stream::{FrameSender, Incoming};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use std::pin::pin;

@@ -1,12 +1,12 @@
-//! Serves the connections that use the lean framing (`dfs_env::chunk_stream`), and passes the others on to
+//! Serves the connections that use the lean framing (`dfs_transport::chunk_stream`), and passes the others on to
 //! gRPC.
 
 use super::{Context, RequestValidator, append, read};
 use dfs_env::Listener;
-use dfs_env::chunk_stream::{self, Request};
-use dfs_env::rpc::{self, Accepted, IdentifiedPeer};
 use dfs_proto::token::Rights;
 use dfs_proto::v1::{AppendRequest, ReadRequest};
+use dfs_transport::chunk_stream::{self, Request};
+use dfs_transport::rpc::{self, Accepted, IdentifiedPeer};
 use futures::{Stream, StreamExt};
 use std::io;
 use std::sync::Arc;

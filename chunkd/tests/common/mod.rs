@@ -4,11 +4,11 @@
 use bytes::Bytes;
 use dfs_chunkd::{Config, Daemon, StartError};
 use dfs_env::Env;
-use dfs_env::rpc::{self, Tuning};
 use dfs_proto::checksum::{unit_checksums, units_match};
 use dfs_proto::error::ErrorCode;
 use dfs_proto::token::{ClusterKey, Rights};
 use dfs_proto::{ChunkId, FsError, FsResult, PROTOCOL_VERSION, SessionId, v1};
+use dfs_transport::rpc::{self, Tuning};
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

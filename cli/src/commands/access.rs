@@ -9,12 +9,13 @@ use crate::{Result, arguments, format, json};
 use dfs_admin::{Client, Policy};
 use dfs_client::v1::change_authority_request::Change;
 use dfs_client::v1::{self, Cred, IdentityRow, Role};
-use dfs_env::tls::Credential;
-use dfs_env::tls::credential::PrivateKey;
-use dfs_env::tls::private_file::PrivateFile;
-use dfs_env::tls::renewal::Renewer;
 use dfs_proto::access::check_name;
 use dfs_proto::units::parse_bytes;
+use dfs_transport::tls::Credential;
+use dfs_transport::tls::MutualTls;
+use dfs_transport::tls::credential::PrivateKey;
+use dfs_transport::tls::private_file::PrivateFile;
+use dfs_transport::tls::renewal::Renewer;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
@@ -150,7 +151,7 @@ pub async fn run(context: &Context, command: Command) -> Result {
 
 async fn fetch_key(context: &Context, name: Option<String>, replace: bool) -> Result<v1::AccessKey> {
     let network = context.network()?;
-    let own = network.net.mutual_tls().map(|tls| tls.credential().subject);
+    let own = MutualTls::of(&network).map(|tls| tls.credential().subject);
     let is_own = |name: &String| own.as_ref().is_some_and(|own| own.name == *name && own.role != Role::Admin);
     let name = name.filter(|name| !is_own(name));
 

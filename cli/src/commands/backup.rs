@@ -145,7 +145,7 @@ async fn show_status(context: &Context) -> Result {
 
 async fn await_reply<T>(mut stream: Streaming<T>) -> Result<T> {
     let reply =
-        stream.message().await.map_err(|status| CliError::Failed(dfs_env::rpc::root_cause(&status)))?;
+        stream.message().await.map_err(|status| CliError::Failed(dfs_transport::rpc::root_cause(&status)))?;
     reply.ok_or_else(|| CliError::Failed("the leader stopped before it was done: try again".to_owned()))
 }
 

@@ -6,6 +6,7 @@ use crate::error::About;
 use crate::output::table;
 use crate::{Result, arguments, json};
 use dfs_client::v1::{FsStats, OverviewRequest, Role, SpaceReport};
+use dfs_transport::tls::MutualTls;
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
@@ -86,7 +87,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
 
 /// None: the identity is no admin, or the leader is of an earlier release or has not counted yet.
 async fn space_report(context: &Context) -> Result<Option<SpaceReport>> {
-    let role = context.network()?.net.mutual_tls().map(|tls| tls.credential().subject.role);
+    let role = MutualTls::of(&context.network()?).map(|tls| tls.credential().subject.role);
     if role.is_some_and(|role| role != Role::Admin) {
         return Ok(None);
     }

@@ -7,10 +7,11 @@ use crate::output::table;
 use crate::{Result, cluster_status, format, json, machine, mount_table};
 use dfs_client::mount_ioctl::Description;
 use dfs_client::v1::{OverviewReply, OverviewRequest, Role, StatusReply, StatusRequest};
-use dfs_env::tls::known_masters::KnownMasters;
 use dfs_proto::access::Authentication;
 use dfs_proto::monitor::health;
 use dfs_proto::posix::time::skew_warning;
+use dfs_transport::tls::MutualTls;
+use dfs_transport::tls::known_masters::KnownMasters;
 use futures::StreamExt;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -178,7 +179,7 @@ impl Report {
 
         let is_public =
             |file: &Path| file.metadata().is_ok_and(|found| found.permissions().mode() & 0o007 != 0);
-        let credential_file = config.authority_file.as_ref().filter(|_| network.net.mutual_tls().is_some());
+        let credential_file = config.authority_file.as_ref().filter(|_| MutualTls::of(&network).is_some());
         if let Some(file) = credential_file.filter(|file| is_public(file)) {
             self.warn(
                 "credential",
@@ -195,7 +196,7 @@ impl Report {
             return Ok(());
         }
 
-        let subject = network.net.mutual_tls().map(|tls| tls.credential().subject.clone());
+        let subject = MutualTls::of(&network).map(|tls| tls.credential().subject.clone());
         let is_admin = subject.as_ref().is_none_or(|subject| subject.role == Role::Admin);
         let asked_ms = context.env.clock.system_ms();
         let answer = if is_admin {

@@ -11,7 +11,7 @@
 use crate::Result;
 use crate::error::{About, CliError, print_error};
 use crate::machine::wait_until;
-use dfs_env::tls::private_file::PrivateFile;
+use dfs_transport::tls::private_file::PrivateFile;
 use nix::sys::stat::{Mode, umask};
 use std::collections::BTreeMap;
 use std::ffi::OsString;

@@ -6,9 +6,9 @@
 use super::role::MachineFiles;
 use crate::Result;
 use crate::error::About;
-use dfs_env::tls::credential::PrivateKey;
-use dfs_env::tls::private_file::PrivateFile;
 use dfs_proto::access::id_of_key;
+use dfs_transport::tls::credential::PrivateKey;
+use dfs_transport::tls::private_file::PrivateFile;
 use std::fs;
 use std::io;
 use std::path::PathBuf;

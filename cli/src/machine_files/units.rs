@@ -5,7 +5,7 @@ use super::role::{Existing, MachineFiles};
 use crate::error::{About, CliError};
 use crate::{Result, machine};
 use dfs_client::v1::Role;
-use dfs_env::tls::authority::SPARE_SEEDS_DIR;
+use dfs_transport::tls::authority::SPARE_SEEDS_DIR;
 use nix::unistd::geteuid;
 use std::fs;
 use std::path::Path;

@@ -3,11 +3,11 @@
 use super::encrypt::{self, Encryption};
 use dfs_chunkfile::hot_chunks::SHORT;
 use dfs_env::Env;
-use dfs_env::chunk_stream::{self, Incoming, Request, Sender};
 use dfs_proto::checksum::unit_checksums;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::v1::{AppendReply, AppendRequest, ReadReply, ReadRequest};
 use dfs_proto::{FsError, FsResult};
+use dfs_transport::chunk_stream::{self, Incoming, Request, Sender};
 use futures::TryStreamExt;
 use parking_lot::Mutex;
 use std::collections::HashMap;

@@ -3,13 +3,13 @@
 use crate::ClientConfig;
 use dfs_admin::{Answer, Policy, Request};
 use dfs_env::Env;
-use dfs_env::tls::Credential;
-use dfs_env::tls::credential::PrivateKey;
-use dfs_env::tls::renewal::Renewer;
 use dfs_proto::monitor::chain;
 use dfs_proto::v1::change_node_request::Change;
 use dfs_proto::v1::{self, ErrorCode};
 use dfs_proto::{FsError, FsResult};
+use dfs_transport::tls::Credential;
+use dfs_transport::tls::credential::PrivateKey;
+use dfs_transport::tls::renewal::Renewer;
 use std::sync::Arc;
 use tokio::time::timeout;
 

@@ -5,10 +5,10 @@ use super::{Admin, FileSystem};
 use crate::{Client, ClientConfig};
 use bytes::Bytes;
 use dfs_env::Env;
-use dfs_env::tls::credential::PrivateKey;
-use dfs_env::tls::{Credential, MutualTls};
 use dfs_proto::FsResult;
 use dfs_proto::v1::{AccessKey, Cred, DelegateReply, DelegateRequest, IdentityRow, LockGrant, TimeSkip};
+use dfs_transport::tls::credential::PrivateKey;
+use dfs_transport::tls::{Credential, MutualTls};
 use tokio::sync::watch;
 
 /// The right to act as an identity. It lasts an hour, unless [`Delegation::refresh`] extends it.

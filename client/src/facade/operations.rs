@@ -2,9 +2,9 @@
 
 use super::{Admin, FileSystem};
 use dfs_admin::{Answer, Error, Request};
-use dfs_env::tls::renewal;
 use dfs_proto::v1::{self, Cred, ErrorCode};
 use dfs_proto::{FsError, FsResult, InodeNo};
+use dfs_transport::tls::renewal;
 use futures::future::join_all;
 use std::time::Duration;
 use tokio::time::timeout;

@@ -1,10 +1,10 @@
 //! The gateway's calls for an identity's own links and keys. `proto/proto/sharing.proto` describes them.
 
 use super::Admin;
-use dfs_env::tls::Credential;
-use dfs_env::tls::credential::PrivateKey;
 use dfs_proto::FsResult;
 use dfs_proto::v1::{self, AccessKey, LinkId, ShareLinkRow};
+use dfs_transport::tls::Credential;
+use dfs_transport::tls::credential::PrivateKey;
 
 /// These need no admin role for the caller's own links and keys. `proved` is the key with which the
 /// gateway's caller has signed in.

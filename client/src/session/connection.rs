@@ -4,11 +4,11 @@
 use super::leader_discovery::LeaderDiscovery;
 use super::requests::named_leader;
 use super::shared::Shared;
-use dfs_env::rpc::{self, Tuning};
-use dfs_env::tls::renewal::renew_if_expired;
 use dfs_proto::v1::session_client::SessionClient;
 use dfs_proto::v1::{ClientFrame, ErrorCode, MasterFrame};
 use dfs_proto::{FeatureLevel, FsError, Versions, limits};
+use dfs_transport::rpc::{self, Tuning};
+use dfs_transport::tls::renewal::renew_if_expired;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};

@@ -165,7 +165,7 @@ impl Client {
         session: Arc<Session>,
         events: mpsc::UnboundedReceiver<SessionEvent>,
     ) -> Self {
-        if let Some(renewer) = dfs_env::tls::renewal::Renewer::new(&env, &config.masters) {
+        if let Some(renewer) = dfs_transport::tls::renewal::Renewer::new(&env, &config.masters) {
             let session = Arc::downgrade(&session);
             tokio::spawn(renewer.run(move || session.strong_count() > 0));
         }

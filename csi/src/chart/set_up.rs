@@ -10,7 +10,7 @@ use crate::controller::CREDENTIALS;
 use crate::error::unless;
 use dfs_client::v1::{IdentityRow, Role};
 use dfs_client::{Admin, ClientConfig, Cred, ErrorCode, FileSystem};
-use dfs_env::tls::Credential;
+use dfs_transport::tls::Credential;
 use std::path::Path;
 use std::time::Duration;
 use tokio::process::Command;

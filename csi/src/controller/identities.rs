@@ -5,8 +5,8 @@ use crate::error::{Result, found};
 use crate::id::Id;
 use dfs_client::v1::{IdentityRow, Role};
 use dfs_env::Env;
-use dfs_env::tls::renewal::Renewer;
-use dfs_env::tls::{Credential, MutualTls};
+use dfs_transport::tls::renewal::Renewer;
+use dfs_transport::tls::{Credential, MutualTls};
 
 impl Store {
     /// Drivers with other directories can have the same volume ids.

@@ -5,7 +5,7 @@ use super::store::{CREDENTIALS, DELETING, VOLUMES};
 use crate::error::Result;
 use crate::id::Id;
 use dfs_env::Env;
-use dfs_env::tls::Credential;
+use dfs_transport::tls::Credential;
 use std::time::{Duration, Instant};
 
 const INTERVAL: Duration = Duration::from_secs(10);

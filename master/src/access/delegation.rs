@@ -3,8 +3,8 @@
 
 use super::{AccessControl, identity_rules, internal};
 use crate::state::object_lock;
-use dfs_env::tls::Subject;
 use dfs_proto::v1::{AccessKey, DelegateReply, DelegateRequest, IdentityKeysRow, IdentityRow};
+use dfs_transport::tls::Subject;
 use tonic::Status;
 
 const CERTIFICATE_LIFETIME_MS: u64 = 3_600_000;

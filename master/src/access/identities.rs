@@ -5,10 +5,11 @@ use super::{AccessControl, internal};
 use crate::chunks::nodes::millis;
 use crate::leader::context::MasterContext;
 use crate::state;
-use dfs_env::tls::{Subject, expired};
 use dfs_proto::InodeNo;
 use dfs_proto::access::{check_name, id_of_key};
 use dfs_proto::v1::{self, Certificates, IdentityRow, Kind, Role};
+use dfs_transport::tls::MutualTls;
+use dfs_transport::tls::{Subject, expired};
 use tonic::Status;
 
 /// The identity behind a valid certificate. Only the state of a master that `leads` is known to be complete.
@@ -39,7 +40,7 @@ pub fn recognise_expired(
         return Err(Status::failed_precondition("this master has renew_expired = false"));
     }
 
-    let own = master.env.net.mutual_tls().ok_or_else(super::authentication_is_off)?.credential();
+    let own = MutualTls::of(&master.env).ok_or_else(super::authentication_is_off)?.credential();
     let (subject, public_key) = expired::identify(request, &own)
         .ok_or_else(|| Status::unauthenticated("the certificate or its signature is invalid"))?;
 

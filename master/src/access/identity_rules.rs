@@ -1,10 +1,10 @@
 //! The decisions about identities, without I/O: who is recognised, added, revoked and renewed.
 
 use super::token_rules;
-use dfs_env::tls::Subject;
 use dfs_proto::access::check_name;
 use dfs_proto::limits::PATH_MAX;
 use dfs_proto::v1::{AccessRow, IdentityRow, Role};
+use dfs_transport::tls::Subject;
 use std::sync::Arc;
 use tonic::{Code, Status};
 

@@ -3,8 +3,8 @@
 use crate::Config;
 use crate::leader::context::MasterContext;
 use dfs_env::Env;
-use dfs_env::tls::known_masters::KnownMasters;
 use dfs_proto::history;
+use dfs_transport::tls::known_masters::KnownMasters;
 use std::sync::Arc;
 use std::time::Duration;
 

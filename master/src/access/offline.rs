@@ -5,9 +5,9 @@ use crate::chunks::nodes::millis;
 use crate::leader::authority::MasterAuthority;
 use crate::{Config, StartError};
 use dfs_env::Env;
-use dfs_env::tls::private_file::PrivateFile;
 use dfs_proto::access::Authentication;
 use dfs_proto::v1::Role;
+use dfs_transport::tls::private_file::PrivateFile;
 use std::path::Path;
 
 fn open(env: Env, config: &Config) -> Result<(MasterAuthority, Env), StartError> {

@@ -165,7 +165,7 @@ fn write(shared: &Arc<ReplicaState>, path: &Path) -> io::Result<()> {
 fn move_away(dir: &Path, before: &Path) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let name = entry?.file_name();
-        let stays = name == dfs_env::tls::authority::SEEDS_FILE
+        let stays = name == dfs_transport::tls::authority::SEEDS_FILE
             || name == "LOCK"
             || name == "lost+found"
             || name == RECOVERY

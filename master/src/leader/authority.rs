@@ -8,12 +8,12 @@
 
 use crate::config::Config;
 use dfs_env::Env;
-use dfs_env::tls::authority::{Authorities, SEEDS_FILE, SPARE_SEEDS_DIR, decode_seeds, encode_seeds};
-use dfs_env::tls::private_file::PrivateFile;
-use dfs_env::tls::{Credential, MutualTls};
 use dfs_proto::access::digest;
 use dfs_proto::token::ClusterKey;
 use dfs_proto::v1::{self, Role};
+use dfs_transport::tls::authority::{Authorities, SEEDS_FILE, SPARE_SEEDS_DIR, decode_seeds, encode_seeds};
+use dfs_transport::tls::private_file::PrivateFile;
+use dfs_transport::tls::{Credential, MutualTls};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

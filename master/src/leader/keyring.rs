@@ -6,11 +6,11 @@ use super::context::MasterContext;
 use crate::encryption::{Fingerprint, KeyError, KeyStore, WrappingKey, random_key};
 use crate::raft::Node;
 use crate::state::keyring;
-use dfs_env::rpc::{self, Tuning};
 use dfs_proto::FsError;
 use dfs_proto::limits::PROOF_MS;
 use dfs_proto::v1::admin_client::AdminClient;
 use dfs_proto::v1::{self, CheckWrappingKeyRequest, ErrorCode, KeyringRow, Timestamp, WrappedKey, system};
+use dfs_transport::rpc::{self, Tuning};
 use std::time::Duration;
 use tonic::Status;
 

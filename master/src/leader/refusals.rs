@@ -2,9 +2,10 @@
 //! cause them, so equal ones are merged and the number of others is bounded.
 
 use dfs_env::Env;
-use dfs_env::rpc::IdentifiedPeer;
 use dfs_proto::v1::{Actor, AuditRecord};
 use dfs_telemetry::Counter;
+use dfs_transport::rpc::IdentifiedPeer;
+use dfs_transport::tls::MutualTls;
 use parking_lot::Mutex;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -43,7 +44,7 @@ impl Refusals {
     /// An empty queue that also receives the certificates that the handshake refuses.
     pub fn observing(env: &Env) -> Arc<Self> {
         let refusals = Arc::new(Self::default());
-        if let Some(tls) = env.net.mutual_tls() {
+        if let Some(tls) = MutualTls::of(env) {
             let refusals = Arc::clone(&refusals);
             tls.observe_refusals(Box::new(move |peer, cause| {
                 refusals.add(actor("", peer), UNAUTHENTICATED, cause);

@@ -7,12 +7,12 @@ use super::state::LeaderState;
 use super::{clock_skew, redirect_to_leader};
 use crate::raft::Member;
 use crate::time::vote::Server;
-use dfs_env::rpc::{self, Tuning};
 use dfs_proto::v1::admin_client::AdminClient;
 use dfs_proto::v1::{
     self, DescribeReply, DescribeRequest, MasterStatus, NodeStatus, SessionStatus, UpgradeReply, system,
 };
 use dfs_proto::{FeatureLevel, FsError, limits};
+use dfs_transport::rpc::{self, Tuning};
 use futures::future::join_all;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;

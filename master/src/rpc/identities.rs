@@ -7,8 +7,8 @@ use crate::access::identities::recognise_expired;
 use crate::leader::redirect_to_leader;
 use crate::leader::supervisor::Supervisor;
 use crate::subsystems::Subsystems;
-use dfs_env::rpc::IdentifiedPeer;
 use dfs_proto::v1;
+use dfs_transport::rpc::IdentifiedPeer;
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
 

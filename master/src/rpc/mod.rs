@@ -21,8 +21,8 @@ mod storage;
 use crate::leader::context::MasterContext;
 use crate::leader::supervisor::Supervisor;
 use crate::subsystems::Subsystems;
-use dfs_env::rpc::IdentifiedPeer;
 use dfs_proto::{FsError, FsResult, v1};
+use dfs_transport::rpc::IdentifiedPeer;
 use std::sync::Arc;
 use std::time::Duration;
 

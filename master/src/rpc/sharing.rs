@@ -8,9 +8,9 @@ use crate::access::{AccessControl, authentication_is_off};
 use crate::leader::redirect_to_leader;
 use crate::leader::supervisor::Supervisor;
 use crate::subsystems::Subsystems;
-use dfs_env::rpc::IdentifiedPeer;
 use dfs_proto::access::check_name;
 use dfs_proto::v1::{self, IdentityRow, Role, SharingDone};
+use dfs_transport::rpc::IdentifiedPeer;
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
 

@@ -2,7 +2,7 @@
 
 use crate::daemon::{self, CAPACITY, Daemon, Memory};
 use crate::harness::*;
-use dfs_env::{Env, rpc};
+use dfs_env::Env;
 use dfs_master::{Config, Master};
 use dfs_proto::token::Rights;
 use dfs_proto::v1::{
@@ -12,6 +12,7 @@ use dfs_proto::v1::{
     mutation, order, query,
 };
 use dfs_proto::{ByteOffset, ChunkId, InodeNo, NodeId, SessionId, limits, v1};
+use dfs_transport::rpc;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 

@@ -1,12 +1,13 @@
 //! A chunk daemon that keeps numbers instead of bytes.
 
 use crate::harness::{key, soon};
-use dfs_env::{Env, rpc};
+use dfs_env::Env;
 use dfs_proto::v1::{
     ChunkFound, ChunkReport, ErrorCode, Failure, Heartbeat, NodeFrame, NodeHello, Order, OrderDone,
     OrderFrame, control_client::ControlClient, order,
 };
 use dfs_proto::{FeatureLevel, FsError, PROTOCOL_VERSION};
+use dfs_transport::rpc;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -3,13 +3,14 @@
 use crate::chunks::{alloc, commit, daemons, prepare};
 use crate::harness::*;
 use bytes::Bytes;
-use dfs_env::{Env, rpc};
+use dfs_env::Env;
 use dfs_master::state::{Kv, check_invariants, keys, write_set};
 use dfs_proto::InodeNo;
 use dfs_proto::v1::{
     ErrorCode, FsckReply, FsckRequest, GetAttr, Hello, InodeRow, LeaseKind, SetAttr,
     admin_client::AdminClient, answer::Body, mutation, query,
 };
+use dfs_transport::rpc;
 use prost::Message;
 
 /// Every reply of a check, as one.

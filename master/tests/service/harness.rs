@@ -1,6 +1,6 @@
 //! A master of its own for each test, and clients that speak raw frames.
 
-use dfs_env::{Env, rpc};
+use dfs_env::Env;
 use dfs_master::{Config, Master, StartError};
 use dfs_proto::token::ClusterKey;
 use dfs_proto::v1::overview_client::OverviewClient;
@@ -11,6 +11,7 @@ use dfs_proto::v1::{
 };
 use dfs_proto::v1::{Ask, Create, Kind, LeaseKind, LeaseReturn, Lookup, Recall, Told};
 use dfs_proto::{PROTOCOL_VERSION, limits};
+use dfs_transport::rpc;
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
 use std::path::Path;

@@ -2,13 +2,14 @@
 
 use crate::group::{find_leader, group};
 use crate::harness::*;
-use dfs_env::{Env, rpc};
+use dfs_env::Env;
 use dfs_master::Config;
 use dfs_master::encryption::KeySource;
 use dfs_master::state::keyring;
 use dfs_proto::v1::admin_client::AdminClient;
 use dfs_proto::v1::keys_request::Action;
 use dfs_proto::v1::{self, command, system};
+use dfs_transport::rpc;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;

@@ -2,10 +2,11 @@
 
 use crate::daemon;
 use crate::harness::*;
-use dfs_env::{Env, rpc};
+use dfs_env::Env;
 use dfs_proto::FeatureLevel;
 use dfs_proto::v1::admin_client::AdminClient;
 use dfs_proto::v1::{self, ErrorCode, Hello, NodeHello};
+use dfs_transport::rpc;
 use tonic::{Code, Status};
 
 async fn upgrade(address: &str, purpose: &str) -> Result<(u32, u32), Status> {

@@ -6,6 +6,7 @@ use dfs_proto::v1::mirror_change::Op as Mirror;
 use dfs_proto::v1::mirror_row::State;
 use dfs_proto::v1::tree_change::Op as Change;
 use dfs_proto::v1::tree_query::Topic;
+use dfs_transport::tls::WithTls;
 use std::collections::BTreeSet;
 use tonic::Code;
 

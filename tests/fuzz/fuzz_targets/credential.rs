@@ -2,12 +2,12 @@
 //! authorities.
 #![no_main]
 
-use dfs_env::tls::authority::{Authorities, decode_seeds};
-use dfs_env::tls::{Credential, Subject};
 use dfs_proto::access::join_token::JoinToken;
 use dfs_proto::access::scoped_token::Grant;
 use dfs_proto::token::{ClusterKey, Rights};
 use dfs_proto::{ChunkId, v1};
+use dfs_transport::tls::authority::{Authorities, decode_seeds};
+use dfs_transport::tls::{Credential, Subject};
 use libfuzzer_sys::fuzz_target;
 use std::sync::LazyLock;
 

@@ -3,13 +3,14 @@
 
 use super::store::{CHUNK_BYTES, Preloaded, SEALED_EPOCH};
 use crate::world::{addresses, key};
-use dfs_env::{Env, rpc};
+use dfs_env::Env;
 use dfs_proto::limits::{HEARTBEAT_MS, KEEP_ALIVE_MS, NODE_DEAD_MS, REPORT_CHUNKS};
 use dfs_proto::v1::admin_client::AdminClient;
 use dfs_proto::v1::control_client::ControlClient;
 use dfs_proto::v1::session_client::SessionClient;
 use dfs_proto::v1::{self, ClientFrame, ErrorCode, NodeFrame, answer, mutation, order, query, request};
 use dfs_proto::{FeatureLevel, FsError, InodeNo, PROTOCOL_VERSION};
+use dfs_transport::rpc;
 use futures::channel::mpsc::{UnboundedSender, unbounded};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};

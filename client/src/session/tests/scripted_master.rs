@@ -1,8 +1,8 @@
 //! Masters that answer each frame as a test's script says, on a network in memory.
 
 use super::*;
-use dfs_env::rpc::{self, Tuning};
 use dfs_proto::v1::session_server::{Session as Service, SessionServer};
+use dfs_transport::rpc::{self, Tuning};
 use parking_lot::MutexGuard;
 use std::pin::Pin;
 

@@ -10,8 +10,8 @@ use crate::journal::{FileEntry, Journal, JournalConfig, JournalId, SIZE_LIMIT, S
 use crate::private_dir::PrivateDirError;
 use crate::vfs::async_meta::Order;
 use crate::vfs::{Client, ClientState};
-use dfs_env::tls::MutualTls;
 use dfs_proto::InodeNo;
+use dfs_transport::tls::MutualTls;
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -89,7 +89,7 @@ impl ClientState {
 
     fn journal_settings(&self, config: JournalConfig) -> Settings {
         let env = self.recovery.env.clone();
-        let credential = env.net.mutual_tls().map(MutualTls::credential);
+        let credential = MutualTls::of(&env).map(MutualTls::credential);
         let owner = Owner {
             cluster_id: self.session.cluster_id(),
             history: self.session.history(),

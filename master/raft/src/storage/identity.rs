@@ -247,8 +247,8 @@ pub fn foreign(dir: &Path) -> io::Result<Option<String>> {
             || name == "lost+found"
             || name == "IDENTITY.tmp"
             || name == founding_marker::FILE
-            || name == dfs_env::tls::authority::SEEDS_FILE
-            || name.to_string_lossy().starts_with(dfs_env::tls::known_masters::FILE_PREFIX)
+            || name == dfs_transport::tls::authority::SEEDS_FILE
+            || name.to_string_lossy().starts_with(dfs_transport::tls::known_masters::FILE_PREFIX)
             || of_a_recovery;
         if !harmless && !join_marker::is_marker(&name) {
             return Ok(Some(name.to_string_lossy().into_owned()));

@@ -5,7 +5,7 @@ use crate::storage::SimStorage;
 use crate::{Node, Storage};
 use dfs_env::Env;
 use dfs_env::net::loopback_address;
-use dfs_env::rpc::{self, Tuning};
+use dfs_transport::rpc::{self, Tuning};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -14,9 +14,9 @@ use crate::voter::high_water_marks::Marks;
 use crate::voter::joining::{Joining, LOG_MISSING, NOT_ADMITTED};
 use crate::voter::rollback_check::RollbackCheck;
 use dfs_env::Env;
-use dfs_env::rpc::{self, Tuning};
 use dfs_proto::v1::raft_client::RaftClient;
 use dfs_proto::{limits, v1};
+use dfs_transport::rpc::{self, Tuning};
 use openraft::error::{
     Fatal, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable,
 };

@@ -2,7 +2,6 @@
 
 use crate::backup::source::write_at;
 use dfs_env::Env;
-use dfs_env::rpc::{self, Tuning};
 use dfs_proto::checksum::crc32c_append;
 use dfs_proto::limits::BACKUP_PROGRESS_MS;
 use dfs_proto::token::ClusterKey;
@@ -12,6 +11,7 @@ use dfs_proto::v1::{
     AutomaticBackup, BackupKey, BackupStoreReply, BackupStoreRequest, ErrorCode, SignedBackupStoreRequest,
 };
 use dfs_proto::{FsError, FsResult};
+use dfs_transport::rpc::{self, Tuning};
 use std::fmt::Display;
 use std::fs::File;
 use std::sync::Arc;

@@ -7,12 +7,12 @@
 use crate::backup::inventory::{Inventory, Needed, Pages};
 use crate::backup::source::Source;
 use dfs_env::Env;
-use dfs_env::rpc::{Tuning, connect};
 use dfs_proto::limits::MESSAGE_MAX;
 use dfs_proto::token::{ClusterKey, Rights};
 use dfs_proto::v1::chunk_client::ChunkClient;
 use dfs_proto::v1::{ErrorCode, NodeRow, ReadRequest};
 use dfs_proto::{ChunkId, PROTOCOL_VERSION, SessionId};
+use dfs_transport::rpc::{Tuning, connect};
 use futures::future::join_all;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;

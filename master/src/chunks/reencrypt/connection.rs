@@ -2,13 +2,13 @@
 
 use crate::chunks::manager::ChunkManager;
 use bytes::Bytes;
-use dfs_env::rpc::{self, Tuning};
 use dfs_proto::access::scoped_token::{Grant, WHOLE};
 use dfs_proto::limits::{FETCH_PROGRESS_MS, MESSAGE_MAX, TOKEN_TTL_MS};
 use dfs_proto::token::Rights;
 use dfs_proto::v1::ErrorCode;
 use dfs_proto::v1::chunk_client::ChunkClient;
 use dfs_proto::{ChunkId, FsError, FsResult, NodeId, SessionId};
+use dfs_transport::rpc::{self, Tuning};
 use std::time::Duration;
 use tonic::transport::Channel;
 

@@ -3,10 +3,10 @@
 use crate::leader::supervisor::Supervisor;
 use crate::monitor::trends::{Trends, file};
 use crate::subsystems::Subsystems;
-use dfs_env::rpc::{Tuning, connect_master};
 use dfs_proto::v1::trends_client::TrendsClient;
 use dfs_proto::v1::trends_server::{self, TrendsServer};
 use dfs_proto::v1::{TrendsReply, TrendsRequest};
+use dfs_transport::rpc::{Tuning, connect_master};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -9,8 +9,9 @@
 //! * A configured address that has left the group is *retired*. It is used only if no member answers, because
 //!   its machine may now run a restore drill, which has the same keys and history.
 
+use super::MutualTls;
 use super::private_file::PrivateFile;
-use crate::Env;
+use dfs_env::Env;
 use dfs_proto::access::digest;
 use dfs_proto::address;
 use dfs_proto::limits::{CONNECT_MS, MASTER_ADDRESSES_MAX};
@@ -155,7 +156,7 @@ impl KnownMasters {
     /// credential that has no file, it is not kept.
     #[must_use]
     pub fn new(env: &Env, configured: &[String]) -> Self {
-        let tls = env.net.mutual_tls();
+        let tls = MutualTls::of(env);
         let credential_file = tls.and_then(super::MutualTls::file);
 
         Self {
@@ -284,7 +285,7 @@ impl KnownMasters {
     pub fn check_leader(&self, address: &str, history: &str) -> Result<(), OtherCluster> {
         let state = self.state.lock();
         let has_same_history = state.lists().next().is_none_or(|list| list.history == history);
-        let certificate_decides = history.is_empty() && self.env.net.mutual_tls().is_some();
+        let certificate_decides = history.is_empty() && MutualTls::of(&self.env).is_some();
 
         if has_same_history || certificate_decides || self.follows_from_settings(&state, address) {
             Ok(())
@@ -333,7 +334,7 @@ impl KnownMasters {
 
         self.store_for(&self.configured, &list)?;
         // Addresses that come from the credential change with its renewal.
-        match self.env.net.mutual_tls().filter(|_| self.in_credential == self.configured) {
+        match MutualTls::of(&self.env).filter(|_| self.in_credential == self.configured) {
             Some(tls) => self.store_for(&tls.credential().issued.masters, &list),
             None => Ok(()),
         }
@@ -370,7 +371,7 @@ impl KnownMasters {
     }
 
     fn file_name(&self, configured: &[String]) -> String {
-        let cluster = self.env.net.mutual_tls().map(|tls| tls.credential().issued.cluster_id);
+        let cluster = MutualTls::of(&self.env).map(|tls| tls.credential().issued.cluster_id);
         let words: BTreeSet<&str> = configured.iter().chain(&cluster).map(String::as_str).collect();
         let hash = digest(Vec::from_iter(words).join(" ").as_bytes());
         format!("{FILE_PREFIX}{}", hex::encode(&hash[..8]))

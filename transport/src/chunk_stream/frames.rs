@@ -2,9 +2,9 @@
 
 use super::stall::{StallTimer, TICK};
 use super::{Incoming, Message};
-use crate::Stream;
 use bytes::buf::Chain;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use dfs_env::Stream;
 use dfs_proto::limits::MESSAGE_MAX;
 use futures::StreamExt;
 use std::io;

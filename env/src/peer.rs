@@ -1,4 +1,5 @@
-//! Certificate subjects: the identity that a certificate names, in a URI among its subject alternative names.
+//! Who a connection comes from: the identity that its certificate names, in a URI among the subject
+//! alternative names.
 
 use dfs_proto::access::check_name;
 use dfs_proto::v1::Role;
@@ -37,7 +38,9 @@ pub enum Identified {
 pub type PeerIdentity = Arc<OnceLock<Identified>>;
 
 impl Subject {
-    pub(super) fn uri(&self) -> String {
+    /// The URI for a certificate.
+    #[must_use]
+    pub fn uri(&self) -> String {
         let Self { id, name, role, issued_ms, expires_ms, authorities, self_registering, delegated } = self;
         let scheme = if *delegated { "dfs:delegated-1" } else { "dfs:1" };
         format!(

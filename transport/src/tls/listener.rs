@@ -4,8 +4,8 @@
 
 use super::mutual::Keys;
 use super::{Identified, MutualTls, PeerIdentity, verify};
-use crate::{Listener, LogRateLimit, Stream};
 use async_trait::async_trait;
+use dfs_env::{Listener, LogRateLimit, Stream};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use std::collections::VecDeque;
@@ -224,7 +224,7 @@ write_when_open!(Connection);
 mod tests {
     use super::*;
     use crate::tls::credential::tests::authorities;
-    use crate::{Env, Net};
+    use dfs_env::{Env, Net};
     use dfs_proto::v1::Role;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -254,7 +254,7 @@ mod tests {
         let address = echo(&network("a", Role::Master)).await;
         let mut idle = Vec::new();
         for _ in 0..CONNECTIONS_MAX {
-            idle.push(crate::net::Tcp.dial(&address).await.unwrap());
+            idle.push(dfs_env::net::Tcp.dial(&address).await.unwrap());
         }
         let mut client = network("a", Role::User).dial_master(&address).await.unwrap();
         assert!(!is_served(&mut idle[0]).await, "the oldest gave way");

@@ -2,8 +2,8 @@
 //! and key, as TOML.
 
 use super::Subject;
-use crate::Env;
-use crate::disk::OpenMode;
+use dfs_env::Env;
+use dfs_env::disk::OpenMode;
 use dfs_proto::v1::Certificates;
 use rcgen::{KeyPair, PKCS_ED25519, PublicKeyData};
 use serde::{Deserialize, Serialize};

@@ -1,10 +1,10 @@
-//! gRPC transport over [`crate::Net`], with HTTP/2 frame and window sizes tuned for bulk streams.
+//! gRPC transport over [`dfs_env::Net`], with HTTP/2 frame and window sizes tuned for bulk streams.
 //!
 //! A stream costs 0.82 CPU-seconds per GiB with the default 16 KiB frames, and 0.35 with these sizes (raw
 //! TCP: 0.32).
 
 use crate::tls::{Identified, PeerIdentity, Subject};
-use crate::{Env, Listener, LogRateLimit, Stream};
+use dfs_env::{Env, Listener, LogRateLimit, Stream};
 use hyper_util::rt::TokioIo;
 use std::pin::Pin;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! The buffer between a socket and rustls, which would make up to five system calls for each record. It holds
 //! no memory while its connection is idle.
 
-use crate::net::Stream;
 use bytes::{Buf, BytesMut};
+use dfs_env::net::Stream;
 use std::io;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};

@@ -4,12 +4,13 @@
 use super::listener::Authenticating;
 use super::verify::{self, KeyPossession};
 use super::{Credential, NAME};
-use crate::bucket::ObjectStore;
-use crate::{Clock, Env, Listener, Net, Stream};
 use async_trait::async_trait;
+use dfs_env::bucket::ObjectStore;
+use dfs_env::{Clock, Env, Listener, Net, Stream};
 use dfs_proto::access::Authentication;
 use dfs_proto::access::join_token::fingerprint;
 use dfs_proto::v1::Role;
+use std::any::Any;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
@@ -100,6 +101,13 @@ fn denied(cause: &str) -> io::Error {
 }
 
 impl MutualTls {
+    /// The network of an environment, if it has a credential.
+    #[must_use]
+    pub fn of(env: &Env) -> Option<&Self> {
+        let net: &dyn Any = &*env.net;
+        net.downcast_ref()
+    }
+
     /// Requires a credential of every peer. `file`: where this one was read from.
     ///
     /// # Errors
@@ -194,16 +202,12 @@ impl Net for MutualTls {
     async fn listen(&self, address: &str) -> io::Result<Box<dyn Listener>> {
         Ok(Box::new(Authenticating::new(self.net.listen(address).await?, self.clone())))
     }
-
-    fn mutual_tls(&self) -> Option<&MutualTls> {
-        Some(self)
-    }
 }
 
 /// The network of a machine without a valid credential. It knows the authorities by their fingerprints.
-struct Pinned {
-    env: Env,
-    authorities: Vec<[u8; 16]>,
+pub(super) struct Pinned {
+    pub env: Env,
+    pub authorities: Vec<[u8; 16]>,
 }
 
 #[async_trait]
@@ -221,13 +225,5 @@ impl Net for Pinned {
 
     async fn listen(&self, _: &str) -> io::Result<Box<dyn Listener>> {
         Err(io::ErrorKind::Unsupported.into())
-    }
-}
-
-impl Env {
-    /// The same with a network that reaches only masters of the authority with this fingerprint.
-    #[must_use]
-    pub fn with_pinned_authority(self, authority: [u8; 16]) -> Self {
-        Self { net: Arc::new(Pinned { env: self.clone(), authorities: vec![authority] }), ..self }
     }
 }

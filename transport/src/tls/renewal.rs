@@ -4,7 +4,7 @@
 use super::known_masters::KnownMasters;
 use super::{Credential, MutualTls, expired, private_file, verify};
 use crate::rpc::{self, Tuning};
-use crate::{Env, LogRateLimit};
+use dfs_env::{Env, LogRateLimit};
 use dfs_proto::limits::MASTER_ADDRESSES_MAX;
 use dfs_proto::v1::identities_client::IdentitiesClient;
 use dfs_proto::v1::{RenewReply, RenewRequest};
@@ -129,7 +129,7 @@ impl Renewer {
     }
 
     fn with_known(env: &Env, known: KnownMasters) -> Option<Self> {
-        let tls = env.net.mutual_tls()?.clone();
+        let tls = MutualTls::of(env)?.clone();
         Some(Self { env: env.clone(), tls, known, recent: Vec::new() })
     }
 

@@ -10,8 +10,8 @@ mod tests;
 pub use frames::FrameSender;
 
 use crate::rpc::{self, Tuning};
-use crate::{Env, Stream};
 use bytes::Bytes;
+use dfs_env::{Env, Stream};
 use dfs_proto::limits::MESSAGE_MAX;
 use dfs_proto::v1::chunk_client::ChunkClient;
 use dfs_proto::v1::{AppendReply, AppendRequest, ReadReply, ReadRequest};

@@ -44,17 +44,16 @@ mod mutual;
 pub mod private_file;
 mod read_buffer;
 pub mod renewal;
-mod subject;
 mod verify;
 
 pub use credential::Credential;
+pub use dfs_env::peer::{Identified, PeerIdentity, Subject};
 pub use mutual::MutualTls;
-pub use subject::{Identified, PeerIdentity, Subject};
 
-use crate::bucket::ObjectStore;
-use crate::{Env, Listener, LogRateLimit, Net, Stream};
 use async_trait::async_trait;
 use authority::{authority, params};
+use dfs_env::bucket::ObjectStore;
+use dfs_env::{Env, Listener, LogRateLimit, Net, Stream};
 use dfs_proto::token::ClusterKey;
 use rcgen::KeyPair;
 use read_buffer::buffered;
@@ -118,24 +117,39 @@ impl Tls {
     }
 }
 
-impl Env {
-    /// The same with TLS on its network, as masters and chunk daemons speak it.
+/// Puts TLS on the network of an [`Env`].
+pub trait WithTls: Sized {
+    /// As masters and chunk daemons speak it.
     ///
     /// # Errors
     /// As [`Tls::of_cluster`].
-    pub fn with_cluster_tls(self, key: &ClusterKey) -> io::Result<Self> {
+    fn with_cluster_tls(self, key: &ClusterKey) -> io::Result<Self>;
+
+    /// As clients speak it that have this certificate of the cluster's authority, PEM.
+    ///
+    /// # Errors
+    /// As [`Tls::of_client`].
+    fn with_client_tls(self, authority: &[u8]) -> io::Result<Self>;
+
+    /// It reaches only masters of the authority with this fingerprint.
+    #[must_use]
+    fn with_pinned_authority(self, authority: [u8; 16]) -> Self;
+}
+
+impl WithTls for Env {
+    fn with_cluster_tls(self, key: &ClusterKey) -> io::Result<Self> {
         let tls = Tls::of_cluster(Arc::clone(&self.net), key)?;
         Ok(Self { net: Arc::new(tls), ..self })
     }
 
-    /// The same with TLS on its network, as clients speak it that have this certificate of the cluster's
-    /// authority, PEM.
-    ///
-    /// # Errors
-    /// As [`Tls::of_client`].
-    pub fn with_client_tls(self, authority: &[u8]) -> io::Result<Self> {
+    fn with_client_tls(self, authority: &[u8]) -> io::Result<Self> {
         let tls = Tls::of_client(Arc::clone(&self.net), authority)?;
         Ok(Self { net: Arc::new(tls), ..self })
+    }
+
+    fn with_pinned_authority(self, authority: [u8; 16]) -> Self {
+        let pinned = mutual::Pinned { env: self.clone(), authorities: vec![authority] };
+        Self { net: Arc::new(pinned), ..self }
     }
 }
 
@@ -276,7 +290,7 @@ write_when_open!(Accepted);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::net::Tcp;
+    use dfs_env::net::Tcp;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     fn key(secret: &[u8]) -> ClusterKey {
