@@ -1,6 +1,7 @@
 //! Sessions: hello, requests, exactly-once, reconnects, the end.
 
 use crate::harness::*;
+use dfs_master::{Config, Master};
 use dfs_proto::v1::{
     ClientFrame, Close, Command, Cred, EarlierSession, ErrorCode, GetAttr, Hello, Open, OpenFile,
     OpenSession, Query, ReadDir, Request, StatFs, System, Unlink, answer::Body, command, hold, mutation,
@@ -121,6 +122,11 @@ async fn strangers_are_refused_with_one_clear_line() {
     master.shutdown().await;
 }
 
+/// A silent session ends for good, and so leaves the status.
+async fn start_without_dormancy(dir: &std::path::Path) -> Master {
+    start_with(Config { dormant: Duration::ZERO, ..config(dir) }).await
+}
+
 /// Keeps a session alive until there is no other one.
 async fn outlives_the_others(client: &mut Client, address: &str) {
     for number in 1..=120 {
@@ -136,7 +142,7 @@ async fn outlives_the_others(client: &mut Client, address: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_silent_session_expires_and_a_lively_one_does_not() {
     let dir = tempfile::tempdir().unwrap();
-    let master = start(dir.path()).await;
+    let master = start_without_dormancy(dir.path()).await;
     let silent = client(master.address()).await;
     let mut lively = client(master.address()).await;
     outlives_the_others(&mut lively, master.address()).await;
@@ -166,7 +172,7 @@ async fn a_session_whose_client_went_while_it_was_opened_expires() {
 #[tokio::test(flavor = "multi_thread")]
 async fn results_of_an_expired_session_reach_its_client_in_the_next() {
     let dir = tempfile::tempdir().unwrap();
-    let master = start(dir.path()).await;
+    let master = start_without_dormancy(dir.path()).await;
     let mut silent = client(master.address()).await;
     let done = silent.send(mutation_op(create("done", true))).await;
     let Body::Entry(made) = silent.answer(done).await else { panic!("not made") };

@@ -24,6 +24,7 @@ async fn a_new_cluster_is_at_the_newest_level_and_an_upgrade_needs_its_signature
     let dir = tempfile::tempdir().unwrap();
     let master = start(dir.path()).await;
     let newest = FeatureLevel::NEWEST.get();
+    assert_eq!(client(master.address()).await.welcome.level, newest);
 
     assert_eq!(upgrade(master.address(), "gc").await.unwrap_err().code(), Code::Unauthenticated);
     assert_eq!(upgrade(master.address(), "upgrade cluster").await.unwrap(), (newest, newest));
@@ -39,6 +40,9 @@ async fn programs_below_the_level_are_refused_and_newer_ones_are_served() {
     let master = start(dir.path()).await;
     let address = master.address();
 
+    let newer = serve(address, Hello { max_level: 9, max_version: 9, ..hello() }).await;
+    assert_eq!(newer.welcome.version, 1, "the newest version that both speak");
+
     for max_level in [0, 6] {
         let old_daemon = NodeHello { max_level, ..daemon::hello(7, 1) };
         let (failure, _) = daemon::attach(address, old_daemon).await.unwrap_err();
@@ -49,8 +53,5 @@ async fn programs_below_the_level_are_refused_and_newer_ones_are_served() {
         assert_eq!(failure.code(), ErrorCode::ErrorVersion);
         assert!(failure.message.ends_with("needs level 7: upgrade it"), "{failure:?}");
     }
-
-    let newer = serve(address, Hello { max_level: 9, max_version: 9, ..hello() }).await;
-    assert_eq!(newer.welcome.version, 1, "the newest version that both speak");
     master.shutdown().await;
 }
