@@ -1,7 +1,7 @@
-"""`dfs --json` prints what release 0.2.0 printed, and what docs/reference/json.md says.
+"""`dfs --json` prints what release 0.3.0 printed, and what docs/reference/json.md says.
 
-tests/fixtures/json-0.2.0/ has each step's exit status, error message, layout, keys and types. After a change
-to a tour, record it again: run its test with DFS_RECORD_JSON=1 and the programs of 0.2.0 in DFS_BIN_DIR.
+tests/fixtures/json-0.3.0/ has each step's exit status, error message, layout, keys and types. After a change
+to a tour, record it again: run its test with DFS_RECORD_JSON=1 and the programs of 0.3.0 in DFS_BIN_DIR.
 """
 
 import json
@@ -17,28 +17,25 @@ from harness.loopback import Cluster
 from .json_shapes import Catalog, parse, shape_of
 from .json_tours import TOURS
 
-FIXTURES = ROOT / "tests/fixtures/json-0.2.0"
-# Commands and keys that 0.2.0 lacks. These commands must run with their ARGUMENTS, or with none.
+FIXTURES = ROOT / "tests/fixtures/json-0.3.0"
+# Commands that no tour has. They must run with their ARGUMENTS, or with none.
 ARGUMENTS = {"node maintenance": ["chunkd-1", "--for", "1m"], "node ok-to-stop": ["chunkd-1"]}
 ARGUMENTS |= {f"get {flag}": ["/file", "copy"] for flag in ("--archive", "--dry-run")}
 ARGUMENTS |= {f"put {flag}": ["file", "/file"] for flag in ("--archive", "--dry-run")}
 ARGUMENTS |= {"access lock": ["locker", "--max-retention", "1d", "--max-bytes", "1GiB"]}
-ADDED_COMMANDS = {*ARGUMENTS, "backup now", "backup status", "backup verify", "jobs"}
+SINGLE_COMMANDS = {*ARGUMENTS, "backup now", "backup status", "backup verify", "jobs"}
 # They need two clusters, so mirror/passes checks them.
 MIRROR_COMMANDS = {f"mirror {name}" for name in ("promote", "run", "status", "verify")}
 # This one needs a mount, so disk_cache/reads checks it.
 CHECKED_ELSEWHERE = {*MIRROR_COMMANDS, "cache warm"}
-ADDED_FIELDS = {"Node.maintenance_s", "Session.dormant", "Status.last_backup"}
-ADDED_FIELDS |= {"Alert.directories", "Alert.directories.[]"}
-ADDED_FIELDS |= {f"Usage.{key}" for key in ("used_bytes", "used_files", "uid", "user", "gid", "group")}
-ADDED_FIELDS |= {f"Usage.{prefix}history_{unit}" for prefix in ("", "quota_") for unit in ("bytes", "rows")}
-ADDED_FIELDS |= {"Difference.from", "Difference.ranges", "Difference.ranges.[]"}
-ADDED_FIELDS |= {"ByteRange.offset", "ByteRange.length"}
-ADDED_FIELDS |= {"JoinToken.uses", "Setup.ports", "Setup.ports.[]", "Snapshot.lock_postponed_until"}
-ADDED_FIELDS |= {"Space.uses", "Space.uses.[]", "SpaceUse.name"}
-ADDED_FIELDS |= {"SpaceUse.logical_bytes", "SpaceUse.local_bytes", "SpaceUse.tier_bytes"}
 # No tour gives these a value. A tree has no targets, and the errors need a long outage of a bucket.
 WITHOUT_VALUE = {"Tree.target", "Tier.error", "Conversion.error"}
+# These belong to commands, flags and states that have scenarios of their own.
+WITHOUT_VALUE |= {"Node.maintenance_s", "Snapshot.lock_postponed_until"}
+WITHOUT_VALUE |= {"Status.last_backup", "Status.upgrade_blockers.[]"}
+WITHOUT_VALUE |= {f"Usage.{key}" for key in ("uid", "user", "gid", "group")}
+WITHOUT_VALUE |= {"Difference.from", "Difference.ranges", "Difference.ranges.[]"}
+WITHOUT_VALUE |= {"ByteRange.offset", "ByteRange.length"}
 # A missing settings file does not stop these.
 IGNORE_SETTINGS = ("local", "doctor", "cluster init", "cluster join", "completions", "sync")
 
@@ -108,7 +105,6 @@ def test_output_is_that_of_the_release(sandbox, tour):
     tour(sandbox, recorder)
 
     if os.environ.get("DFS_RECORD_JSON"):
-        assert not recorder.cluster.succeeds("json-schema"), "these programs are newer than 0.2.0"
         fixture_of(tour).write_text("".join(json.dumps(step) + "\n" for step in recorder.steps))
         pytest.skip("recorded, not compared")
 
@@ -116,20 +112,19 @@ def test_output_is_that_of_the_release(sandbox, tour):
     for step, recorded in zip(recorder.steps, recorded_steps(tour), strict=True):
         for path, field in catalog.check(catalog.command_of(step["line"]), step["shape"]).items():
             # A busy machine or a full disk may add a warning.
-            is_new_warning = field == "Status.warnings.[]" and path not in recorded["shape"]
-            if field in ADDED_FIELDS or is_new_warning:
+            if field == "Status.warnings.[]" and path not in recorded["shape"]:
                 del step["shape"][path]
         assert step == recorded, step["line"]
 
 
-def test_newer_commands_print_what_is_documented(sandbox):
+def test_commands_outside_the_tours_print_what_is_documented(sandbox):
     cluster = Cluster(sandbox, settings={"authentication": "optional"}).up()
     cluster.as_admin("access", "create", "locker", "--out", sandbox.work / "locker")
     os.chdir(sandbox.work)
     (sandbox.work / "file").touch()
     cluster.as_admin("put", "file", "/file")
 
-    for command in sorted(ADDED_COMMANDS):
+    for command in sorted(SINGLE_COMMANDS):
         _, values = parse(cluster.as_admin("--json", *command.split(), *ARGUMENTS.get(command, [])))
         assert values[0], command
         read_catalog().check(command, shape_of(values))
@@ -138,7 +133,7 @@ def test_newer_commands_print_what_is_documented(sandbox):
 def test_every_command_is_recorded_with_a_success_and_a_failure():
     catalog = read_catalog()
     steps = recorded_steps(*TOURS)
-    expected = catalog.commands.keys() - ADDED_COMMANDS - CHECKED_ELSEWHERE
+    expected = catalog.commands.keys() - SINGLE_COMMANDS - CHECKED_ELSEWHERE
 
     assert {catalog.command_of(step["line"]) for step in steps if step["status"] == 0} == expected
     assert {catalog.command_of(step["line"]) for step in steps if step["status"] != 0} == expected
@@ -151,5 +146,5 @@ def test_every_key_is_recorded_with_a_value_and_every_list_with_an_item():
         fields = catalog.check(catalog.command_of(step["line"]), step["shape"])
         seen |= {field for path, field in fields.items() if step["shape"][path] != "null"}
 
-    documented = catalog.fields(catalog.commands.keys() - ADDED_COMMANDS - CHECKED_ELSEWHERE)
-    assert documented - seen == ADDED_FIELDS | WITHOUT_VALUE
+    documented = catalog.fields(catalog.commands.keys() - SINGLE_COMMANDS - CHECKED_ELSEWHERE)
+    assert documented - seen == WITHOUT_VALUE
