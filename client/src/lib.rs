@@ -70,6 +70,7 @@ pub use facade::{
     TEMPORARY_PREFIX,
 };
 
+pub use facade::tree;
 #[doc(hidden)]
 pub use facade::{AuditPages, MasterProbe};
 
