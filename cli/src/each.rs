@@ -30,6 +30,11 @@ impl Each {
         }
     }
 
+    /// The same for a failure alone.
+    pub fn report(&mut self, error: impl Into<CliError>) -> Result {
+        self.record::<()>(Err(error.into())).map(drop)
+    }
+
     /// Fails if any argument has failed.
     pub fn finish(self) -> Result {
         if self.failed { Err(CliError::Reported) } else { Ok(()) }

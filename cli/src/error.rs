@@ -2,6 +2,7 @@
 
 use crate::format;
 use dfs_client::FsError;
+use dfs_client::tree::TreeError;
 use dfs_proto::error::ErrorCode;
 use std::ffi::CStr;
 use std::fmt::Display;
@@ -51,6 +52,12 @@ impl CliError {
     /// An operation on `subject` failed.
     pub fn failed(subject: impl Display, cause: impl Display) -> Self {
         Self::Failed(format!("{subject}: {cause}"))
+    }
+}
+
+impl From<TreeError> for CliError {
+    fn from(error: TreeError) -> Self {
+        Self::failed(format::name(&error.path), reason(&error.cause))
     }
 }
 

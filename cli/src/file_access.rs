@@ -5,7 +5,7 @@ use crate::current_dir::CurrentDir;
 use crate::error::{About, CliError, reason};
 use crate::{Result, format};
 use dfs_client::v1::{Attr, Cred, DirEntry, Kind};
-use dfs_client::{Client, ClientConfig, InodeNo};
+use dfs_client::{Client, ClientConfig, FileSystem, Inode, InodeNo};
 use dfs_env::Env;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits;
@@ -13,6 +13,8 @@ use dfs_transport::tls::MutualTls;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::OnceCell;
+
+pub use dfs_client::tree::join;
 
 const BATCH_ENTRIES: usize = 1 << 14;
 /// As Linux's MAXSYMLINKS.
@@ -165,6 +167,16 @@ impl Remote {
         Ok(Some(place))
     }
 
+    /// The facade, for the same session and user.
+    pub fn fs(&self) -> FileSystem {
+        FileSystem::from_client(self.client.clone(), self.cred.clone())
+    }
+
+    /// The handle of what a path has led to.
+    pub async fn inode(&self, attr: &Attr, path: &[u8]) -> Result<Inode> {
+        self.fs().inode_by_number(InodeNo(attr.ino)).await.about(format::name(path))
+    }
+
     /// Everything in a directory with its attributes, sorted by name.
     pub async fn list(&self, ino: InodeNo, path: &[u8]) -> Result<Vec<DirEntry>> {
         let mut listing = Listing::new(ino, path);
@@ -182,7 +194,7 @@ impl Remote {
 /// added between two batches.
 pub struct Listing {
     ino: InodeNo,
-    pub path: Vec<u8>,
+    path: Vec<u8>,
     /// None: it has ended or failed.
     cookie: Option<u64>,
 }
@@ -190,10 +202,6 @@ pub struct Listing {
 impl Listing {
     pub fn new(ino: InodeNo, path: &[u8]) -> Self {
         Self { ino, path: path.to_vec(), cookie: Some(0) }
-    }
-
-    pub fn ino(&self) -> InodeNo {
-        self.ino
     }
 
     pub fn has_more(&self) -> bool {
@@ -236,16 +244,6 @@ pub fn base_name(path: &[u8]) -> Option<Vec<u8>> {
 /// Whether the last name of a path is ".".
 pub fn ends_with_dot(path: &[u8]) -> bool {
     path.rsplit(|byte| *byte == b'/').find(|name| !name.is_empty()) == Some(b".")
-}
-
-/// A path below another.
-pub fn join(directory: &[u8], name: &[u8]) -> Vec<u8> {
-    let mut path = directory.to_vec();
-    if !path.ends_with(b"/") {
-        path.push(b'/');
-    }
-    path.extend_from_slice(name);
-    path
 }
 
 fn process_cred() -> Cred {

@@ -3,10 +3,11 @@
 use crate::context::Context;
 use crate::each::Each;
 use crate::error::About;
-use crate::file_access::{Last, Listing, Remote, join};
+use crate::file_access::{Last, Remote, join};
 use crate::{Result, format, json};
-use dfs_client::InodeNo;
-use dfs_client::v1::{Attr, Kind, SetAttr};
+use dfs_client::Inode;
+use dfs_client::tree::Walk;
+use dfs_client::v1::{Attr, SetAttr};
 use futures::StreamExt;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
@@ -35,20 +36,19 @@ impl Targets {
         let mut each = Each::new();
         let mut changed = 0_u64;
         let mut batch = Vec::new();
-        let mut listings = Vec::new();
+        let mut walk = Walk::default();
         for path in &self.paths {
-            batch.extend(
-                each.record(remote.existing(path.as_bytes(), last).await)?
-                    .map(|(place, attr)| (place.path, attr)),
-            );
+            if let Some((place, attr)) = each.record(remote.existing(path.as_bytes(), last).await)? {
+                batch.extend(
+                    each.record(remote.inode(&attr, &place.path).await)?.map(|top| (place.path, top)),
+                );
+            }
         }
 
         loop {
-            let changes = batch
-                .iter()
-                .filter_map(|(path, attr)| Some((path, SetAttr { ino: attr.ino, ..change(attr)? })));
-            let apply = async |(path, change): (&Vec<u8>, _)| {
-                remote.client.setattr(&remote.cred, change).await.about(format::name(path))
+            let changes = batch.iter().filter_map(|(path, inode)| Some((path, inode, change(inode.attr())?)));
+            let apply = async |(path, inode, change): (&Vec<u8>, &Inode, _)| {
+                inode.set(change).await.about(format::name(path))
             };
 
             for result in
@@ -57,16 +57,17 @@ impl Targets {
                 changed += u64::from(each.record(result)?.is_some());
             }
 
-            let dirs = batch.drain(..).filter(|(_, attr)| self.recursive && attr.kind() == Kind::Dir);
-            listings.extend(dirs.map(|(path, dir)| Listing::new(InodeNo(dir.ino), &path)));
-            let Some(listing) = listings.last_mut() else { break };
-            for entry in each.record(listing.next_batch(remote).await)?.unwrap_or_default() {
-                // A listing lacks the changes that other clients buffer, and needs no search permission.
-                let path = join(&listing.path, &entry.name);
-                let attr = remote.client.lookup(&remote.cred, listing.ino(), &entry.name).await;
-                batch.extend(each.record(attr.about(format::name(&path)))?.map(|attr| (path, attr)));
+            for (path, dir) in batch.drain(..).filter(|(_, inode)| self.recursive && inode.is_dir()) {
+                walk.descend(dir, path);
             }
-            listings.pop_if(|listing| !listing.has_more());
+
+            let Some(page) = walk.next_page().await else { break };
+            for entry in each.record(page.entries.about(format::name(&page.note)))?.unwrap_or_default() {
+                // A listing lacks the changes that other clients buffer.
+                let path = join(&page.note, &entry.name);
+                let inode = page.dir.child(&entry.name).await.about(format::name(&path));
+                batch.extend(each.record(inode)?.map(|inode| (path, inode)));
+            }
         }
 
         context.output.summary(&json::Changed { changed }, &format!("changed {changed}"))?;

@@ -4,19 +4,17 @@
 use crate::context::Context;
 use crate::each::Each;
 use crate::error::{About, CliError};
-use crate::file_access::{Last, Listing, Place, Remote, base_name, ends_with_dot, join, missing};
+use crate::file_access::{Last, Place, Remote, base_name, ends_with_dot, join, missing};
 use crate::typed_path::Needs;
 use crate::{Result, format, json};
-use dfs_client::v1::{Attr, Create, DirEntry, ErrorCode, Kind, SetAttr};
+use dfs_client::tree::{self, Original, TreeCopy};
+use dfs_client::v1::{Attr, Create, ErrorCode, Kind, SetAttr};
 use dfs_client::{FsError, FsResult, InodeNo, OpenFlags};
-use futures::StreamExt;
 use std::cell::Cell;
 use std::collections::HashSet;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
-/// The files that are copied at a time.
-const PARALLEL: usize = 32;
 const READ: u32 = 4;
 
 #[derive(clap::Args, Debug)]
@@ -47,9 +45,9 @@ struct Copier<'c> {
 }
 
 /// A directory whose entries and attributes are still to be copied.
+#[derive(Clone)]
 struct PendingDir {
     source: Attr,
-    source_path: Vec<u8>,
     copy: Attr,
     place: Place,
 }
@@ -73,6 +71,30 @@ pub async fn run(context: &Context, remote: &Remote, args: Args) -> Result {
         &format!("copied {files} file(s), {}", format::size(bytes)),
     )?;
     each.finish()
+}
+
+impl tree::Copier for Copier<'_> {
+    type Dir = PendingDir;
+    type Error = CliError;
+
+    fn number_of(dir: &PendingDir) -> InodeNo {
+        InodeNo(dir.copy.ino)
+    }
+
+    async fn copy(&self, original: &Original, into: &PendingDir) -> Result<Option<PendingDir>> {
+        let parent = Self::number_of(into);
+        let name = original.name.clone();
+        let path = join(&into.place.path, &name);
+        let attr = match self.remote.client.lookup(&self.remote.cred, parent, &name).await {
+            Err(error) if error.code == ErrorCode::ErrorNotFound => None,
+            found => Some(found.about(format::name(&path))?),
+        };
+        self.copy_inode(*original.inode.attr(), &original.path, Place { parent, name, attr, path }).await
+    }
+
+    async fn finish(&self, dir: PendingDir) -> Result {
+        self.set_attributes(&dir).await.about(dir.place.shown())
+    }
 }
 
 impl Copier<'_> {
@@ -108,29 +130,10 @@ impl Copier<'_> {
             return Err(CliError::failed(from.shown(), "cannot be copied into itself"));
         }
 
-        let mut pending = Vec::from_iter(self.copy_inode(source, from.path, place).await?);
-        let mut filled = Vec::new();
+        let Some(copy) = self.copy_inode(source, &from.path, place).await? else { return Ok(()) };
+        let top = remote.inode(&source, &from.path).await?;
         let mut each = Each::new();
-        let mut copies = HashSet::new();
-        while let Some(dir) = pending.pop() {
-            copies.insert(dir.copy.ino);
-            let mut listing = Listing::new(InodeNo(dir.source.ino), &dir.source_path);
-            while listing.has_more() {
-                let entries = each.record(listing.next_batch(remote).await)?.unwrap_or_default();
-
-                // A copy that another client moves into the source would be copied without end.
-                let entries = entries.iter().filter(|entry| !copies.contains(&entry.ino));
-                let copying = futures::stream::iter(entries).map(|entry| self.copy_entry(&dir, entry));
-                for result in copying.buffered(PARALLEL).collect::<Vec<_>>().await {
-                    pending.extend(each.record(result)?.flatten());
-                }
-            }
-            filled.push(dir);
-        }
-
-        for dir in filled.iter().rev() {
-            each.record(self.finish(dir).await.about(dir.place.shown()))?;
-        }
+        TreeCopy::new(self, &top, &from.path, copy).run(|error| each.report(error)).await?;
         each.finish()
     }
 
@@ -143,29 +146,8 @@ impl Copier<'_> {
         Ok(dir.get() == top.ino)
     }
 
-    async fn copy_entry(&self, dir: &PendingDir, entry: &DirEntry) -> Result<Option<PendingDir>> {
-        let client = &self.remote.client;
-        let cred = &self.remote.cred;
-        let name = &entry.name;
-        let from = join(&dir.source_path, name);
-        let path = join(&dir.place.path, name);
-        let parent = InodeNo(dir.copy.ino);
-        // A listing lacks the writes that other clients buffer, and needs no search permission.
-        let source = client.lookup(cred, InodeNo(dir.source.ino), name).await.about(format::name(&from))?;
-        let attr = match client.lookup(cred, parent, name).await {
-            Err(error) if error.code == ErrorCode::ErrorNotFound => None,
-            found => Some(found.about(format::name(&path))?),
-        };
-        self.copy_inode(source, from, Place { parent, name: name.to_vec(), attr, path }).await
-    }
-
-    async fn copy_inode(
-        &self,
-        source: Attr,
-        source_path: Vec<u8>,
-        place: Place,
-    ) -> Result<Option<PendingDir>> {
-        let subject = format!("{} to {}", format::name(&source_path), place.shown());
+    async fn copy_inode(&self, source: Attr, source_path: &[u8], place: Place) -> Result<Option<PendingDir>> {
+        let subject = format!("{} to {}", format::name(source_path), place.shown());
         match place.attr {
             Some(_) if self.args.no_clobber && source.kind() != Kind::Dir => return Ok(None),
             Some(old) if old.ino == source.ino => {
@@ -184,9 +166,9 @@ impl Copier<'_> {
             _ => {}
         }
 
-        let copy = self.copy(&source, &place).await.about(&subject)?;
+        let copy = self.create_copy(&source, &place).await.about(&subject)?;
         if source.kind() == Kind::Dir {
-            return Ok(Some(PendingDir { source, source_path, copy, place }));
+            return Ok(Some(PendingDir { source, copy, place }));
         }
 
         if self.args.preserve {
@@ -206,7 +188,7 @@ impl Copier<'_> {
         Ok(None)
     }
 
-    async fn copy(&self, source: &Attr, place: &Place) -> FsResult<Attr> {
+    async fn create_copy(&self, source: &Attr, place: &Place) -> FsResult<Attr> {
         let client = &self.remote.client;
         let cred = &self.remote.cred;
         let ino = InodeNo(source.ino);
@@ -282,7 +264,7 @@ impl Copier<'_> {
         client.release(file).await.and(filled)
     }
 
-    async fn finish(&self, dir: &PendingDir) -> FsResult<()> {
+    async fn set_attributes(&self, dir: &PendingDir) -> FsResult<()> {
         let added_bits = !dir.source.mode & 0o700;
         if self.args.preserve {
             self.remote.history().clone_attrs(&dir.source, &dir.copy).await?;

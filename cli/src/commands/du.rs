@@ -3,10 +3,11 @@
 use crate::context::Context;
 use crate::each::Each;
 use crate::error::About;
-use crate::file_access::{Last, Listing, Remote};
+use crate::file_access::{Last, Remote};
 use crate::output::table;
 use crate::{Result, arguments, format, json};
 use dfs_client::InodeNo;
+use dfs_client::tree::Walk;
 use dfs_client::v1::tree_query::Topic;
 use dfs_client::v1::{Attr, Kind, TreeUsage, Usage};
 use dfs_proto::quota::Account;
@@ -92,24 +93,29 @@ async fn measure(remote: &Remote, path: &[u8]) -> Result<TreeUsage> {
 /// Snapshots have no counters.
 async fn walk(remote: &Remote, path: &[u8], top: Attr) -> Result<Usage> {
     let mut usage = Usage::default();
-    let mut batch = vec![top];
-    let mut listings = Vec::new();
-    loop {
-        for attr in batch {
-            if attr.kind() == Kind::Dir {
-                usage.directories += u64::from(attr.ino != top.ino);
-                listings.push(Listing::new(InodeNo(attr.ino), path));
+    if top.kind() != Kind::Dir {
+        count_file(&mut usage, &top);
+        return Ok(usage);
+    }
+
+    let mut walk = Walk::of(remote.inode(&top, path).await?, ());
+    while let Some(page) = walk.next_page().await {
+        for inode in page.entries.about(format::name(path))?.iter().filter_map(|entry| page.dir.listed(entry))
+        {
+            if inode.is_dir() {
+                usage.directories += 1;
+                walk.descend(inode, ());
             } else {
-                let size = if attr.kind() == Kind::File { attr.size } else { 0 };
-                usage.files += 1;
-                usage.bytes = usage.bytes.saturating_add(size);
-                usage.stored_bytes =
-                    usage.stored_bytes.saturating_add(size.min(attr.blocks.saturating_mul(512)));
+                count_file(&mut usage, inode.attr());
             }
         }
-
-        let Some(listing) = listings.last_mut() else { return Ok(usage) };
-        batch = listing.next_batch(remote).await?.into_iter().filter_map(|entry| entry.attr).collect();
-        listings.pop_if(|listing| !listing.has_more());
     }
+    Ok(usage)
+}
+
+fn count_file(usage: &mut Usage, attr: &Attr) {
+    let size = if attr.kind() == Kind::File { attr.size } else { 0 };
+    usage.files += 1;
+    usage.bytes = usage.bytes.saturating_add(size);
+    usage.stored_bytes = usage.stored_bytes.saturating_add(size.min(attr.blocks.saturating_mul(512)));
 }

@@ -5,10 +5,11 @@ use super::storage;
 use crate::context::Context;
 use crate::each::Each;
 use crate::error::{About, CliError, print_error};
-use crate::file_access::{Last, Listing, Remote, join};
+use crate::file_access::{Last, Remote, join};
 use crate::{Result, arguments, format, json};
-use dfs_client::v1::{Attr, ErasurePolicy, Kind, SetAttr, SetTrash, TierPolicy, tree_change};
-use dfs_client::{ErrorCode, InodeNo};
+use dfs_client::tree::Walk;
+use dfs_client::v1::{ErasurePolicy, SetAttr, SetTrash, TierPolicy, tree_change};
+use dfs_client::{ErrorCode, Inode, InodeNo};
 use dfs_env::duration;
 use dfs_proto::limits::{CHUNK_SIZE_MAX, CHUNK_SIZE_MIN, REPLICAS_MAX};
 use dfs_proto::tree::TRASH_SECONDS_MAX;
@@ -140,11 +141,12 @@ pub async fn run(context: &Context, args: Args) -> Result {
                 let Some((_, attr)) = each.record(remote.existing(path, Last::Follow).await)? else {
                     continue;
                 };
-                let mut walk = Walk::new(&attr, path);
-                while let Some((ino, kind, path)) = walk.next(remote, &mut each).await? {
-                    if matches!(kind, Kind::File | Kind::Dir) {
-                        let change = SetAttr { ino: ino.get(), ..policy };
-                        let is_named = ino.get() == attr.ino;
+                let Some(top) = each.record(remote.inode(&attr, path).await)? else { continue };
+                let mut remaining = Remaining { batch: vec![(top, path.to_vec())], walk: Walk::default() };
+                while let Some((inode, path)) = remaining.next(&mut each).await? {
+                    if inode.is_file() || inode.is_dir() {
+                        let change = SetAttr { ino: inode.attr().ino, ..policy };
+                        let is_named = change.ino == attr.ino;
                         match change_inode(remote, change, &path, &args, is_named).await {
                             Ok(()) => count += 1,
                             Err(ChangeError::ThisInode(error)) => {
@@ -154,8 +156,8 @@ pub async fn run(context: &Context, args: Args) -> Result {
                         }
                     }
 
-                    if (args.recursive || args.versions.is_some()) && kind == Kind::Dir {
-                        walk.listings.push(Listing::new(ino, &path));
+                    if (args.recursive || args.versions.is_some()) && inode.is_dir() {
+                        remaining.walk.descend(inode, path);
                     }
                 }
 
@@ -272,26 +274,20 @@ async fn change_inode(
 }
 
 /// The inodes that are left to change, with their paths.
-struct Walk {
-    batch: Vec<(InodeNo, Kind, Vec<u8>)>,
-    listings: Vec<Listing>,
+struct Remaining {
+    batch: Vec<(Inode, Vec<u8>)>,
+    walk: Walk<Vec<u8>>,
 }
 
-impl Walk {
-    fn new(top: &Attr, path: &[u8]) -> Self {
-        Self { batch: vec![(InodeNo(top.ino), top.kind(), path.to_vec())], listings: Vec::new() }
-    }
-
-    async fn next(&mut self, remote: &Remote, each: &mut Each) -> Result<Option<(InodeNo, Kind, Vec<u8>)>> {
+impl Remaining {
+    async fn next(&mut self, each: &mut Each) -> Result<Option<(Inode, Vec<u8>)>> {
         while self.batch.is_empty()
-            && let Some(listing) = self.listings.last_mut()
+            && let Some(page) = self.walk.next_page().await
         {
-            let entries = each.record(listing.next_batch(remote).await)?.unwrap_or_default();
-            self.batch.extend(entries.into_iter().filter_map(|entry| {
-                let attr = entry.attr?;
-                Some((InodeNo(attr.ino), attr.kind(), join(&listing.path, &entry.name)))
-            }));
-            self.listings.pop_if(|listing| !listing.has_more());
+            for entry in each.record(page.entries.about(format::name(&page.note)))?.unwrap_or_default() {
+                self.batch
+                    .extend(page.dir.listed(&entry).map(|inode| (inode, join(&page.note, &entry.name))));
+            }
         }
         Ok(self.batch.pop())
     }

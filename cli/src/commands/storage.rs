@@ -5,6 +5,7 @@ use crate::error::{About, CliError, print_error};
 use crate::file_access::{Remote, join};
 use crate::output::table;
 use crate::{Result, format};
+use dfs_client::tree::Walk;
 use dfs_client::v1::tree_query::Topic;
 use dfs_client::v1::{Attr, FormUsage, Kind, StorageReport};
 use dfs_client::{ErrorCode, FsResult, InodeNo};
@@ -49,8 +50,6 @@ pub fn forms_table(forms: &[FormUsage], size: impl Fn(u64) -> String) -> String 
 
 /// The regular files at and below a path, with what clients have buffered for them committed.
 pub async fn files(remote: &Remote, top: Attr, path: &[u8]) -> Result<Vec<(Attr, Vec<u8>)>> {
-    let mut unvisited = vec![(top, path.to_vec())];
-    let mut files = Vec::new();
     // This query has the clients write back first.
     remote
         .client
@@ -58,14 +57,20 @@ pub async fn files(remote: &Remote, top: Attr, path: &[u8]) -> Result<Vec<(Attr,
         .await
         .about(format::name(path))?;
 
-    while let Some((attr, path)) = unvisited.pop() {
-        if attr.kind() == Kind::Dir {
-            let entries = remote.list(InodeNo(attr.ino), &path).await?;
-            unvisited.extend(
-                entries.into_iter().filter_map(|entry| Some((entry.attr?, join(&path, &entry.name)))),
-            );
-        } else if attr.kind() == Kind::File {
-            files.push((attr, path));
+    if top.kind() != Kind::Dir {
+        return Ok(Vec::from_iter((top.kind() == Kind::File).then(|| (top, path.to_vec()))));
+    }
+
+    let mut files = Vec::new();
+    let mut walk = Walk::of(remote.inode(&top, path).await?, path.to_vec());
+    while let Some(page) = walk.next_page().await {
+        for entry in page.entries.about(format::name(&page.note))? {
+            let path = join(&page.note, &entry.name);
+            match page.dir.listed(&entry) {
+                Some(inode) if inode.is_dir() => walk.descend(inode, path),
+                Some(inode) if inode.is_file() => files.push((*inode.attr(), path)),
+                _ => {}
+            }
         }
     }
 

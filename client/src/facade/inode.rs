@@ -84,8 +84,14 @@ impl Inode {
 
     /// A page of this directory's entries: the first for 0, else the one after the entry with this cookie.
     pub async fn entries(&self, cookie: u64) -> FsResult<DirPage> {
-        self.fs.require(&self.attr, READ | SEARCH).await?;
-        self.fs.client.read_dir(&self.fs.cred, self.ino(), cookie, DIR_PAGE_MAX, true).await
+        self.fs.require(&self.attr, READ).await?;
+        let page = self.fs.client.read_dir(&self.fs.cred, self.ino(), cookie, DIR_PAGE_MAX, true).await?;
+
+        // As with `ls -l`, only the attributes of entries need it.
+        if !page.entries.is_empty() {
+            self.fs.require(&self.attr, SEARCH).await?;
+        }
+        Ok(page)
     }
 
     /// Removes an entry of this directory that is no directory itself.

@@ -26,6 +26,17 @@ def test_cp_keeps_attributes_and_shares_data(cluster, top, dfs):
     assert "Usage" in dfs("ls", "--help")
 
 
+def test_an_empty_directory_needs_no_search_permission(cluster, top):
+    (top / "tree/empty").mkdir(parents=True)
+    (top / "tree/empty").chmod(0o444)
+    (top / "mine").mkdir()
+    (top / "mine").chmod(0o777)
+
+    cluster.dfs("cp", "-r", "/tree", "/mine/copy", **UNPRIVILEGED)
+
+    assert os.listdir(top / "mine/copy") == ["empty"]
+
+
 def test_cp_and_ln_overwrite_only_what_they_should(cluster, top, dfs):
     source = top / "source"
     data = (source / "large").read_bytes()

@@ -9,7 +9,6 @@ use crate::output::table;
 use crate::transfer::{STEP, Stop};
 use crate::typed_path::{Needs, normalized};
 use crate::{Result, format, json, mount_table};
-use dfs_client::FileSystem;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::time::Instant;
@@ -51,12 +50,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
             let typed = args.dir.as_os_str().as_bytes();
             remote.existing(typed, Last::Follow).await?;
             let dir = join(&normalized(&remote.absolute(typed, Needs::Entry).await?), name.as_bytes());
-            run_in(
-                context,
-                &args,
-                Workspace::Cluster(FileSystem::from_client(remote.client.clone(), remote.cred.clone()), dir),
-            )
-            .await
+            run_in(context, &args, Workspace::Cluster(remote.fs(), dir)).await
         })
         .await
 }
