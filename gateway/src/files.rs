@@ -14,6 +14,8 @@ use s3s::crypto::{Checksum, Md5};
 use std::io;
 use std::ops::Range;
 
+pub use dfs_client::tree::join;
+
 pub const READ_STEP: usize = 1 << 20;
 pub const FILE_MODE: u32 = 0o644;
 pub const DIR_MODE: u32 = 0o755;
@@ -49,11 +51,6 @@ pub fn split(path: &[u8]) -> (&[u8], &[u8]) {
 
 pub fn parent(path: &[u8]) -> &[u8] {
     split(path).0
-}
-
-/// With an empty name the path ends with a slash, and then resolves only to a directory.
-pub fn join(dir: &[u8], name: &[u8]) -> Vec<u8> {
-    [dir.strip_suffix(b"/").unwrap_or(dir), b"/", name].concat()
 }
 
 /// Whether a path is `top` or lies below it.

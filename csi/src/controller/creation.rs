@@ -143,7 +143,7 @@ impl Store {
         if let Some(source) = &record.source {
             self.fill(id, &data, source).await?;
             // A clone has its source's policy.
-            walk(&top, |entry| apply_policy(entry.inode, policy)).await?;
+            walk(&top, |inode| apply_policy(inode, policy)).await?;
         }
 
         data.change_tree(Op::SetQuota(quota(record.bytes))).await?;

@@ -7,10 +7,11 @@ use super::store::{DELETING, Store, VOLUMES};
 use crate::error::{Result, found, required, unless};
 use crate::id::Id;
 use crate::spec as csi;
-use crate::walk::{Entry, walk};
+use bytes::Bytes;
+use dfs_client::tree::{TreeError, TreeRemoval};
 use dfs_client::v1::tree_change::Op;
 use dfs_client::v1::{Quota, SetAttr};
-use dfs_client::{ErrorCode, FileSystem, FsResult};
+use dfs_client::{ErrorCode, FileSystem, FsResult, Inode};
 use dfs_proto::posix::attr::{FLAG_APPEND, FLAG_IMMUTABLE};
 
 /// A directory with snapshots cannot be removed.
@@ -55,12 +56,14 @@ impl Store {
         }
 
         let fs = self.fs.for_tree_removal();
-        if let Some(top) = found(fs.for_emptying().inode(self.path(VOLUMES, id)).await)? {
-            walk(&top, |entry| async {
+        let path = self.path(VOLUMES, id);
+        if let Some(top) = found(fs.inode(&path).await)? {
+            let mark = &mark;
+            let prepare = |parent, _: &[u8], name| async move {
                 mark.check()?;
-                remove(entry).await
-            })
-            .await?;
+                unprotect(parent, name).await
+            };
+            TreeRemoval::new(&top, path.as_ref()).run_with(prepare, unless_it_stays).await?;
             self.remove_if_empty(&fs, id).await?;
         }
 
@@ -79,16 +82,16 @@ impl Store {
     }
 }
 
-async fn remove(Entry { parent, name, inode }: Entry) -> FsResult<()> {
+async fn unprotect(parent: Inode, name: Bytes) -> FsResult<()> {
+    let inode = parent.child(&name).await?;
     for protected in [&parent, &inode] {
         if protected.attr().flags & (FLAG_IMMUTABLE | FLAG_APPEND) != 0 {
             protected.set(SetAttr { flags: Some(0), ..SetAttr::default() }).await?;
         }
     }
+    Ok(())
+}
 
-    if inode.is_dir() {
-        unless(&STAYS_OR_IS_GONE, parent.remove_dir(&name).await).map(drop)
-    } else {
-        parent.unlink(&name).await
-    }
+fn unless_it_stays(error: TreeError) -> FsResult<()> {
+    if STAYS_OR_IS_GONE.contains(&error.cause.code) { Ok(()) } else { Err(error.into()) }
 }

@@ -23,7 +23,7 @@ pub async fn apply(staged: &Staged, order: &Order, group: u32, mode: Mode) -> Re
     let change = async {
         let root = fs.inode("/").await?;
         if is_due(root.attr(), group, mode) {
-            walk(&root, |entry| give(entry.inode, group)).await?;
+            walk(&root, |inode| give(inode, group)).await?;
             // Last, because it says that the rest is done.
             fs.sync().await?;
             give(root, group).await?;

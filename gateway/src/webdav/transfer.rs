@@ -10,11 +10,11 @@
 use super::{Share, fs_path, guard, properties, stored_response};
 use crate::files::{self, Draft, Permissions, found};
 use crate::http::{self, Failure, Response, text_header};
-use crate::sorted_dirs::without_slash;
 use dav_server::davpath::DavPath;
 use dav_server::ls::DavLockSystem;
-use dfs_client::v1::Kind;
-use dfs_client::{ErrorCode, FsResult, Inode};
+use dfs_client::tree::{Copier, Original, TreeCopy, TreeError, TreeRemoval};
+use dfs_client::v1::{DirEntry, Kind};
+use dfs_client::{ErrorCode, FsError, FsResult, Inode, InodeNo};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode};
 
@@ -130,7 +130,7 @@ impl Share {
             Plan::StageCopy { deep } => {
                 let staged = temporary_sibling(to);
                 let steps = async {
-                    self.copy_tree(source, staged.clone(), deep).await?;
+                    self.copy_tree(&source, from, staged.clone(), deep).await?;
                     // The destination may have been locked during the copy.
                     if self.find_objection(head).await.is_some() {
                         return Err(ErrorCode::ErrorConflict.into());
@@ -173,58 +173,42 @@ impl Share {
         draft.file.publish(to, replace).await
     }
 
-    async fn copy_tree(&self, top: Inode, to: Vec<u8>, deep: bool) -> FsResult<()> {
-        if !top.is_dir() {
-            return self.copy_file(&top, &to, false).await;
+    /// Returns the copy of a collection, which is still empty.
+    async fn copy_inode(&self, source: &Inode, to: Vec<u8>) -> FsResult<Option<Collection>> {
+        if !source.is_dir() {
+            return self.copy_file(source, &to, false).await.map(|()| None);
+        }
+        if guard::is_too_deep(&to) {
+            return Err(ErrorCode::ErrorNameTooLong.into());
         }
 
-        let mut pending = vec![(top, to)];
-        while let Some((dir, to)) = pending.pop() {
-            if guard::is_too_deep(&to) {
-                return Err(ErrorCode::ErrorNameTooLong.into());
-            }
-
-            Permissions::of(&dir).restrict(&files::make_dir(&self.fs, &to).await?).await?;
-            if !deep {
-                break;
-            }
-
-            for name in self.tenant.dirs.names(&dir).await?.iter() {
-                let child = dir.child(without_slash(name)).await?;
-                let to = files::join(&to, without_slash(name));
-                if child.is_dir() {
-                    pending.push((child, to));
-                } else {
-                    self.copy_file(&child, &to, false).await?;
-                }
-            }
-        }
-
-        Ok(())
+        let copy = files::make_dir(&self.fs, &to).await?;
+        Permissions::of(source).restrict(&copy).await?;
+        Ok(Some(Collection { ino: InodeNo(copy.attr().ino), path: to }))
     }
 
+    async fn copy_tree(&self, top: &Inode, from: &[u8], to: Vec<u8>, deep: bool) -> FsResult<()> {
+        let Some(copy) = self.copy_inode(top, to).await?.filter(|_| deep) else { return Ok(()) };
+        TreeCopy::new(&MemberCopier(self), top, from, copy).run(Err).await
+    }
+
+    /// What has a reserved name stays, with the directories above it.
     async fn remove_tree(&self, top: &[u8]) -> FsResult<()> {
-        let mut pending = vec![top.to_vec()];
-        let mut dirs = Vec::new();
-        while let Some(path) = pending.pop() {
-            let inode = self.fs.inode(&path).await?;
-            if inode.is_dir() {
-                pending.extend(
-                    self.tenant
-                        .dirs
-                        .names(&inode)
-                        .await?
-                        .iter()
-                        .map(|name| files::join(&path, without_slash(name))),
-                );
-                dirs.push(path);
-            } else {
-                self.remove_unlocked(&path).await?;
-            }
+        let inode = self.fs.inode(top).await?;
+        if !inode.is_dir() {
+            return self.remove_unlocked(top).await;
         }
 
-        for dir in dirs.iter().rev() {
-            self.remove_emptied(dir).await?;
+        let prepare = |_, dir: &[u8], name: bytes::Bytes| self.check_discardable(files::join(dir, &name));
+        let unless_reserved =
+            |error: TreeError| if files::is_reserved(&error.path) { Ok(()) } else { Err(error) };
+        TreeRemoval::new(&inode, top).run_with(prepare, unless_reserved).await?;
+        self.fs.remove(top).await
+    }
+
+    async fn check_discardable(&self, path: Vec<u8>) -> FsResult<()> {
+        if files::is_reserved(&path) || self.is_locked_elsewhere(&path).await {
+            return Err(ErrorCode::ErrorAccess.into());
         }
         Ok(())
     }
@@ -251,6 +235,31 @@ impl Share {
             cursor = page.next;
         }
         self.fs.remove(files::join(path, b"")).await
+    }
+}
+
+#[derive(Clone)]
+struct Collection {
+    ino: InodeNo,
+    path: Vec<u8>,
+}
+
+struct MemberCopier<'s>(&'s Share);
+
+impl Copier for MemberCopier<'_> {
+    type Dir = Collection;
+    type Error = FsError;
+
+    fn number_of(dir: &Collection) -> InodeNo {
+        dir.ino
+    }
+
+    fn includes(&self, entry: &DirEntry) -> bool {
+        matches!(entry.kind(), Kind::File | Kind::Dir) && !files::is_reserved(&entry.name)
+    }
+
+    async fn copy(&self, original: &Original, into: &Collection) -> FsResult<Option<Collection>> {
+        self.0.copy_inode(&original.inode, files::join(&into.path, &original.name)).await
     }
 }
 

@@ -5,74 +5,77 @@ use super::AT_ONCE;
 use crate::error::{Error, Result, shown};
 use crate::site::{ROOT, Site};
 use bytes::Bytes;
-use dfs_proto::InodeNo;
-use dfs_proto::limits::DIR_PAGE_MAX;
+use dfs_client::tree::{Step, TreeError, TreeRemoval, Walk};
+use dfs_client::{FileSystem, Inode};
 use dfs_proto::v1::{Attr, DirEntry, Kind, SetAttr};
+use dfs_proto::{FsResult, InodeNo};
 use futures::{StreamExt, TryStreamExt};
 
-struct Directory {
-    ino: InodeNo,
-    /// The source's directory at its path.
-    original: Option<Attr>,
-    /// None: it is the top.
-    place: Option<(InodeNo, Bytes)>,
-    /// None: all its entries were seen.
-    cookie: Option<u64>,
-}
-
+/// `original` is the source's directory at the path of `top`.
 pub async fn clear(target: &Site, top: InodeNo, source: &Site, original: Option<Attr>) -> Result {
-    let client = &target.client;
-    let mut pending = vec![Directory { ino: top, original, place: None, cookie: Some(0) }];
-    while let Some(dir) = pending.pop() {
-        let Some(cookie) = dir.cookie else {
-            leave(target, dir).await?;
-            continue;
-        };
+    let top = FileSystem::from_client(target.client.clone(), ROOT.clone()).inode_by_number(top).await?;
+    let Some(original) = original else { return Ok(empty(&top, b".").await?) };
 
-        let page = client.read_dir(&ROOT, dir.ino, cookie, DIR_PAGE_MAX, false).await?;
-        let cookie = page.entries.last().filter(|_| !page.end).map(|last| last.cookie);
-        let visit = async |entry: DirEntry| -> Result<_> {
-            if entry.kind() != Kind::Dir {
-                client
-                    .unlink(&ROOT, dir.ino, &entry.name)
-                    .await
-                    .map_err(|error| error.during(shown(&entry.name)))?;
-                return Ok(None);
+    let mut walk = Walk::of(top, original);
+    while let Some(step) = walk.step().await {
+        match step {
+            Step::Page(page) => {
+                let entries = futures::stream::iter(page.entries?);
+                let visits = entries.map(|entry| visit(&page.dir, entry, source, page.note));
+                let found: Vec<_> = visits.buffered(AT_ONCE).try_collect().await?;
+
+                // One at a time: each removal makes many calls at once.
+                for Subdirectory { name, dir, original } in found.into_iter().flatten() {
+                    if let Some(original) = original {
+                        walk.descend(dir, original);
+                    } else {
+                        empty(&dir, &name).await?;
+                        page.dir.remove_dir(&name).await.map_err(|error| error.during(shown(&name)))?;
+                    }
+                }
             }
-
-            let found = match dir.original {
-                Some(original) => source.find(original, &entry.name).await.map_err(Error::Source)?,
-                None => None,
-            };
-            let original = found.filter(|found| found.kind() == Kind::Dir);
-            Ok(Some(Directory {
-                ino: InodeNo(entry.ino),
-                original,
-                place: Some((dir.ino, entry.name)),
-                cookie: Some(0),
-            }))
-        };
-
-        let below: Vec<_> =
-            futures::stream::iter(page.entries).map(visit).buffered(AT_ONCE).try_collect().await?;
-        pending.push(Directory { cookie, ..dir });
-        pending.extend(below.into_iter().flatten());
+            Step::End(dir, original) => close(target, InodeNo(dir.attr().ino), original).await?,
+        }
     }
     Ok(())
 }
 
-/// Removes an emptied directory. One that stays is closed until it has the permissions of the source's.
-async fn leave(target: &Site, dir: Directory) -> Result {
-    let client = &target.client;
-    if let Some(original) = dir.original {
-        let rights = |attr: Attr| (attr.uid, attr.gid, attr.mode, attr.has_acl);
-        if original.has_acl || rights(original) != rights(client.getattr(dir.ino).await?) {
-            let closed =
-                SetAttr { ino: dir.ino.get(), uid: Some(0), mode: Some(0o700), ..SetAttr::default() };
-            client.setattr(&ROOT, closed).await?;
-        }
-    } else if let Some((parent, name)) = dir.place {
-        client.rmdir(&ROOT, parent, &name).await.map_err(|error| error.during(shown(&name)))?;
+struct Subdirectory {
+    name: Bytes,
+    dir: Inode,
+    /// The source's directory of that name.
+    original: Option<Attr>,
+}
+
+/// Removes an entry that is no directory.
+async fn visit(
+    parent: &Inode,
+    entry: DirEntry,
+    source: &Site,
+    original: Attr,
+) -> Result<Option<Subdirectory>> {
+    let name = entry.name.clone();
+    if entry.kind() != Kind::Dir {
+        parent.unlink(&name).await.map_err(|error| error.during(shown(&name)))?;
+        return Ok(None);
+    }
+
+    let dir = parent.child(&name).await?;
+    let found = source.find(original, &name).await.map_err(Error::Source)?;
+    Ok(Some(Subdirectory { name, dir, original: found.filter(|found| found.kind() == Kind::Dir) }))
+}
+
+async fn empty(dir: &Inode, path: &[u8]) -> FsResult<()> {
+    let stop = |error: TreeError| Err(error.cause.during(shown(&error.path)));
+    TreeRemoval::new(dir, path).run(stop).await
+}
+
+/// A directory that stays is closed until it has the permissions of the source's.
+async fn close(target: &Site, dir: InodeNo, original: Attr) -> Result {
+    let rights = |attr: Attr| (attr.uid, attr.gid, attr.mode, attr.has_acl);
+    if original.has_acl || rights(original) != rights(target.client.getattr(dir).await?) {
+        let closed = SetAttr { ino: dir.get(), uid: Some(0), mode: Some(0o700), ..SetAttr::default() };
+        target.client.setattr(&ROOT, closed).await?;
     }
     Ok(())
 }

@@ -1,18 +1,17 @@
 //! Copying files and folders. A copy shares the chunks of its source, so no data passes through the gateway.
 
 use super::selection::{Destination, Selection, check_unused, progress};
-use super::walk::{Node, READ, Walk, at, require};
+use super::walk::{Node, READ, Walk, at, at_entry, require};
 use crate::console::messages::{Form, Json, Reply};
 use crate::console::user::User;
 use crate::files::{self, DIR_MODE, Draft, Permissions, found, is_reserved, join};
 use crate::http::Failure;
-use dfs_client::v1::{Kind, SetAttr};
-use dfs_client::{ErrorCode, FileSystem, FsError, FsResult, Inode};
-use futures::future::join_all;
+use dfs_client::tree::{Copier, Original, TreeCopy, TreeError};
+use dfs_client::v1::{DirEntry, Kind, SetAttr};
+use dfs_client::{ErrorCode, FileSystem, FsError, FsResult, Inode, InodeNo};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-const FILES_AT_ONCE: usize = 32;
 const COPIES_MAX: u32 = 1000;
 
 #[derive(Serialize, JsonSchema)]
@@ -65,8 +64,8 @@ fn name_of_copy(name: &[u8], is_dir: bool, number: u32) -> Vec<u8> {
     [stem, mark.as_bytes(), extension].concat()
 }
 
-fn is_copied(inode: &Inode) -> bool {
-    matches!(inode.attr().kind(), Kind::File | Kind::Dir | Kind::Symlink)
+fn is_copied(kind: Kind) -> bool {
+    matches!(kind, Kind::File | Kind::Dir | Kind::Symlink)
 }
 
 /// Checks that all is readable and fits the quota. Returns the number of special files.
@@ -84,8 +83,8 @@ async fn check(entries: &[Node], dir: &Node) -> FsResult<u64> {
                 require(&node.inode, READ).await.map_err(at(&node.path))?;
                 bytes = bytes.saturating_add(node.inode.attr().size);
             }
-            inodes += u64::from(is_copied(&node.inode));
-            skipped += u64::from(!is_copied(&node.inode));
+            inodes += u64::from(is_copied(node.inode.attr().kind()));
+            skipped += u64::from(!is_copied(node.inode.attr().kind()));
         }
 
         let Some(page) = walk.next().await? else { break };
@@ -104,26 +103,33 @@ async fn check(entries: &[Node], dir: &Node) -> FsResult<u64> {
 async fn copy_tree(top: &Node, dir: &Inode, name: &[u8], created: &mut u64) -> FsResult<()> {
     let folder = copy_inode(&top.inode, dir, name).await.map_err(at(&top.path))?;
     let Some(top_copy) = folder else { return Ok(()) };
-    *created += 1;
 
-    let mut pending = vec![(top.clone(), top_copy)];
-    while let Some((source, copy)) = pending.pop() {
-        let mut walk = Walk::of(source);
-        while let Some(page) = walk.next().await? {
-            let mut nodes = page.nodes(|entry| !is_reserved(&entry.name)).await?;
-            nodes.retain(|node| is_copied(&node.inode));
+    let mut tree = TreeCopy::new(&FolderCopier, &top.inode, &top.path, top_copy);
+    let filled = tree.run(Err).await;
+    *created = 1 + tree.copied();
+    filled.map_err(at_entry)
+}
 
-            for some in nodes.chunks(FILES_AT_ONCE) {
-                let results =
-                    join_all(some.iter().map(|node| copy_inode(&node.inode, &copy, node.name()))).await;
-                *created += results.iter().flatten().count() as u64;
-                for (node, result) in some.iter().zip(results) {
-                    pending.extend(result.map_err(at(&node.path))?.map(|folder| (node.clone(), folder)));
-                }
-            }
-        }
+struct FolderCopier;
+
+impl Copier for FolderCopier {
+    type Dir = Inode;
+    type Error = TreeError;
+
+    const SKIPS_REMOVED: bool = true;
+
+    fn number_of(dir: &Inode) -> InodeNo {
+        InodeNo(dir.attr().ino)
     }
-    Ok(())
+
+    fn includes(&self, entry: &DirEntry) -> bool {
+        is_copied(entry.kind()) && !is_reserved(&entry.name)
+    }
+
+    async fn copy(&self, original: &Original, into: &Inode) -> Result<Option<Inode>, TreeError> {
+        let copy = copy_inode(&original.inode, into, &original.name).await;
+        copy.map_err(|cause| TreeError { path: original.path.clone(), cause })
+    }
 }
 
 /// Returns the copy of a folder, which is still empty.

@@ -2,13 +2,13 @@
 
 use super::check_new_path;
 use super::selection::{Selection, check_changeable, check_detachable, check_parents, find, progress};
-use super::walk::{Node, SEARCH, WRITE, Walk, at};
+use super::walk::{Node, SEARCH, WRITE, Walk, at, at_entry};
 use crate::console::messages::{Form, Json, PathRequest, Reply};
 use crate::console::user::User;
-use crate::files::{found, join, refuse_snapshots};
+use crate::files::refuse_snapshots;
 use crate::http::{self, Failure};
 use crate::sorted_dirs::PARALLEL;
-use dfs_client::v1::Kind;
+use dfs_client::tree::TreeRemoval;
 use dfs_client::{FileSystem, FsResult, InodeNo};
 use futures::future::join_all;
 use schemars::JsonSchema;
@@ -118,34 +118,12 @@ async fn check_folder(node: &Node, walk: &mut Walk) -> FsResult<()> {
 
 /// Counts the names that it removes below the entry.
 async fn remove(fs: &FileSystem, top: &Node, removed: &mut u64) -> FsResult<()> {
-    let mut walk = Walk::default();
     if has_entries(top) {
-        let inode = fs.for_emptying().inode_by_number(InodeNo(top.inode.attr().ino)).await?;
-        walk.enter(&Node { inode, path: top.path.clone() });
-    }
-
-    let mut folders = Vec::new();
-    while let Some(mut page) = walk.next().await? {
-        for folder in page.nodes(|entry| entry.kind() == Kind::Dir).await? {
-            if has_entries(&folder) {
-                walk.enter(&folder);
-            }
-            folders.push((page.dir.inode.clone(), folder));
-        }
-
-        page.entries.retain(|entry| entry.kind() != Kind::Dir);
-        for files in page.entries.chunks(PARALLEL) {
-            let results = join_all(files.iter().map(|file| page.dir.inode.unlink(&file.name))).await;
-            *removed += results.iter().flatten().count() as u64;
-            for (file, result) in files.iter().zip(results) {
-                found(result).map_err(at(&join(&page.dir.path, &file.name)))?;
-            }
-        }
-    }
-
-    while let Some((parent, folder)) = folders.pop() {
-        found(parent.remove_dir(folder.name()).await).map_err(at(&folder.path))?;
-        *removed += 1;
+        let dir = fs.inode_by_number(InodeNo(top.inode.attr().ino)).await?;
+        let mut removal = TreeRemoval::new(&dir, &top.path);
+        let emptied = removal.run(Err).await;
+        *removed = removal.removed();
+        emptied.map_err(at_entry)?;
     }
     fs.remove(&top.path).await
 }

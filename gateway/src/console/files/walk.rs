@@ -1,13 +1,13 @@
-//! Reading folders and trees in pages. All steps go by handle, and follow no symlink.
+//! Reading folders and trees as the console shows them.
 
 use crate::console::messages::text;
 use crate::files::{found, is_reserved, join};
 use crate::sorted_dirs::PARALLEL;
+use dfs_client::tree::{self, TreeError};
 use dfs_client::v1::{DirEntry, Kind};
 use dfs_client::{Attr, ErrorCode, FsError, FsResult, Inode};
 use dfs_proto::limits::PATH_MAX;
 use futures::{StreamExt, TryStreamExt};
-use std::collections::VecDeque;
 
 pub const READ: u32 = 4;
 pub const WRITE: u32 = 2;
@@ -18,6 +18,11 @@ const LOOKED_UP_MAX: u64 = 20_000;
 /// Puts a path before an error's cause.
 pub fn at(path: &[u8]) -> impl Fn(FsError) -> FsError {
     move |error| error.during(text(path))
+}
+
+/// The same for the failure of a tree's entry.
+pub fn at_entry(error: TreeError) -> FsError {
+    at(&error.path)(error.cause)
 }
 
 /// Refuses without asking the masters, where many refusals would raise an intrusion alert.
@@ -78,42 +83,42 @@ impl Node {
 
 /// Reads the folders that it is given, in that order.
 #[derive(Default)]
-pub struct Walk {
-    /// Each with the cookie of its next page.
-    pending: VecDeque<(Node, u64)>,
-}
+pub struct Walk(tree::Walk<Vec<u8>>);
 
 impl Walk {
     pub fn of(dir: Node) -> Self {
-        Self { pending: [(dir, 0)].into() }
+        Self(tree::Walk::of(dir.inode, dir.path))
     }
 
     /// Adds a node, if it is a folder.
     pub fn enter(&mut self, node: &Node) {
         if node.inode.is_dir() {
-            self.pending.push_back((node.clone(), 0));
+            self.0.enqueue(node.inode.clone(), node.path.clone());
         }
     }
 
     /// The folder of the next page.
-    pub fn upcoming(&self) -> Option<&Node> {
-        self.pending.front().map(|(dir, _)| dir)
+    pub fn upcoming(&self) -> Option<Node> {
+        self.0.upcoming().map(|(inode, path)| Node { path: path.clone(), inode: inode.clone() })
     }
 
     /// After an error, it continues with the next folder.
     pub async fn next(&mut self) -> FsResult<Option<Page>> {
-        let Some((dir, cookie)) = self.pending.pop_front() else { return Ok(None) };
-        if dir.path.len() > PATH_MAX {
-            return Err(FsError::new(ErrorCode::ErrorNameTooLong, "folders are nested too deeply"));
-        }
+        let Some(dir) = self.upcoming() else { return Ok(None) };
+        check_readable(&dir).await.inspect_err(|_| self.0.skip_upcoming())?;
 
-        if dir.inode.is_dir() {
-            require(&dir.inode, READ | SEARCH).await.map_err(at(&dir.path))?;
-        }
-        let page = dir.inode.entries(cookie).await.map_err(at(&dir.path))?;
-        if let Some(last) = page.entries.last().filter(|_| !page.end) {
-            self.pending.push_front((dir.clone(), last.cookie));
-        }
-        Ok(Some(Page { dir, entries: page.entries }))
+        let Some(page) = self.0.next_page().await else { return Ok(None) };
+        let entries = page.entries.map_err(at(&dir.path))?;
+        Ok(Some(Page { dir, entries }))
     }
+}
+
+async fn check_readable(dir: &Node) -> FsResult<()> {
+    if dir.path.len() > PATH_MAX {
+        return Err(FsError::new(ErrorCode::ErrorNameTooLong, "folders are nested too deeply"));
+    }
+    if dir.inode.is_dir() {
+        require(&dir.inode, READ | SEARCH).await.map_err(at(&dir.path))?;
+    }
+    Ok(())
 }

@@ -7,6 +7,7 @@ use crate::s3::bucket::{ARCHIVE_NAME, Bucket, SETTINGS_NAME, Settings};
 use crate::s3::errors::{Result, refuse};
 use crate::s3::multipart::{Staging, is_expired};
 use crate::s3::object::Object;
+use dfs_client::tree::{Page, Walk};
 use dfs_client::v1::DirEntry;
 use dfs_client::{ErrorCode, Inode, TEMPORARY_PREFIX};
 use dfs_proto::posix::attr::STICKY;
@@ -66,32 +67,28 @@ impl Store<'_> {
     async fn find_leftovers(&self, bucket: &Bucket) -> Result<Vec<Leftover>> {
         let own_uploads = Staging::new(self.fs, &bucket.dir);
         let mut leftovers = Vec::new();
-        let mut pending = vec![bucket.dir.clone()];
+        let mut walk = Walk::of(bucket.dir.clone(), ());
 
-        while let Some(parent) = pending.pop() {
+        while let Some(Page { dir: parent, entries, .. }) = walk.next_page().await {
             if parent.attr().has_snapshots {
                 refuse!(BucketNotEmpty, "The bucket has snapshots.");
             }
 
             let is_top = parent.attr().ino == bucket.dir.attr().ino;
-            let mut cookie = Some(0);
-            while let Some(after) = cookie {
-                let page = parent.entries(after).await?;
-                cookie = page.entries.last().filter(|_| !page.end).map(|last| last.cookie);
+            for DirEntry { name, .. } in entries? {
+                let is_removed_later = is_top && (name == SETTINGS_NAME || name == own_uploads.name());
+                let Some(entry) = found(parent.child(&name).await)?.filter(|_| !is_removed_later) else {
+                    continue;
+                };
+                self.check_leftover(&name, &entry).await?;
 
-                for DirEntry { name, .. } in page.entries {
-                    let is_removed_later = is_top && (name == SETTINGS_NAME || name == own_uploads.name());
-                    let Some(entry) = found(parent.child(&name).await)?.filter(|_| !is_removed_later) else {
-                        continue;
-                    };
-                    self.check_leftover(&name, &entry).await?;
-
-                    leftovers.push(Leftover {
-                        parent: parent.clone(),
-                        name: name.to_vec(),
-                        is_dir: entry.is_dir(),
-                    });
-                    pending.extend(entry.is_dir().then_some(entry));
+                leftovers.push(Leftover {
+                    parent: parent.clone(),
+                    name: name.to_vec(),
+                    is_dir: entry.is_dir(),
+                });
+                if entry.is_dir() {
+                    walk.descend(entry, ());
                 }
             }
         }

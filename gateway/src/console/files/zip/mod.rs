@@ -143,7 +143,7 @@ async fn write(
             }
         }
 
-        let Some(dir) = walk.upcoming().cloned() else { return zip.finish(fs.now()).await };
+        let Some(dir) = walk.upcoming() else { return zip.finish(fs.now()).await };
         nodes.clear();
         match found(walk.next().await)?.flatten() {
             Some(page) => nodes = page.nodes(|entry| !is_reserved(&entry.name)).await?,
