@@ -2,6 +2,7 @@
 
 use crate::format;
 use dfs_client::FsError;
+use dfs_client::transfer::{Cause, TransferError};
 use dfs_client::tree::TreeError;
 use dfs_proto::error::ErrorCode;
 use std::ffi::CStr;
@@ -53,11 +54,37 @@ impl CliError {
     pub fn failed(subject: impl Display, cause: impl Display) -> Self {
         Self::Failed(format!("{subject}: {cause}"))
     }
+
+    fn of_io(subject: impl Display, error: &io::Error) -> Self {
+        if error.kind() == io::ErrorKind::BrokenPipe {
+            return Self::Pipe;
+        }
+        Self::failed(subject, io_reason(error))
+    }
 }
 
 impl From<TreeError> for CliError {
     fn from(error: TreeError) -> Self {
         Self::failed(format::name(&error.path), reason(&error.cause))
+    }
+}
+
+impl From<TransferError> for CliError {
+    fn from(error: TransferError) -> Self {
+        let (subject, cause) = match error {
+            TransferError::Interrupted => return Self::Interrupted,
+            TransferError::Input(error) => ("reading the input".to_owned(), Cause::Local(error)),
+            TransferError::Output(error) => ("standard output".to_owned(), Cause::Local(error)),
+            TransferError::Entry { path, cause } => (format::name(&path), cause),
+        };
+
+        match cause {
+            Cause::Cluster(error) => Self::failed(subject, reason(&error)),
+            Cause::Local(error) => Self::of_io(subject, &error),
+            Cause::NotRecursive => Self::failed(subject, "Is a directory (-r copies it)"),
+            Cause::NotFile(kind) => Self::failed(subject, format!("is a {}, not a file", format::kind(kind))),
+            cause => Self::failed(subject, cause),
+        }
     }
 }
 
@@ -103,10 +130,7 @@ impl<T> About<T> for Result<T, FsError> {
 
 impl<T> About<T> for io::Result<T> {
     fn about(self, subject: impl Display) -> Result<T> {
-        self.map_err(|error| match error.kind() {
-            io::ErrorKind::BrokenPipe => CliError::Pipe,
-            _ => CliError::failed(subject, io_reason(&error)),
-        })
+        self.map_err(|error| CliError::of_io(subject, &error))
     }
 }
 

@@ -4,6 +4,7 @@
 use crate::current_dir::CurrentDir;
 use crate::error::{About, CliError, reason};
 use crate::{Result, format};
+use dfs_client::transfer::Destination;
 use dfs_client::v1::{Attr, Cred, DirEntry, Kind};
 use dfs_client::{Client, ClientConfig, FileSystem, Inode, InodeNo};
 use dfs_env::Env;
@@ -53,6 +54,12 @@ pub struct Place {
     pub attr: Option<Attr>,
     /// As the user wrote it, for messages.
     pub path: Vec<u8>,
+}
+
+impl From<Place> for Destination {
+    fn from(Place { parent, name, attr, path }: Place) -> Self {
+        Self { parent, name, attr, path }
+    }
 }
 
 impl Place {

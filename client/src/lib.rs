@@ -70,9 +70,9 @@ pub use facade::{
     TEMPORARY_PREFIX,
 };
 
-pub use facade::tree;
 #[doc(hidden)]
 pub use facade::{AuditPages, MasterProbe};
+pub use facade::{transfer, tree};
 
 #[doc(hidden)]
 pub use async_meta::turns::DirectoryTurns;

@@ -3,9 +3,9 @@
 use crate::context::Context;
 use crate::error::{About, CliError};
 use crate::file_access::Remote;
-use crate::transfer::upload::fill;
-use crate::transfer::{Progress, STEP};
+use crate::transfer::Progress;
 use crate::{Result, format, json};
+use dfs_client::transfer::{Observer, STEP, fill};
 use dfs_client::v1::{Create, Kind};
 use dfs_client::{InodeNo, OpenFile, OpenFlags, Privileges};
 use std::ffi::OsString;

@@ -6,8 +6,8 @@ use crate::each::Each;
 use crate::error::About;
 use crate::file_access::{Last, Remote};
 use crate::output::Output;
-use crate::transfer::download::Download;
-use crate::transfer::{Options, Progress};
+use crate::transfer::Progress;
+use dfs_client::transfer::{Download, Options};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
@@ -20,13 +20,15 @@ pub struct Args {
 pub async fn run(context: &Context, args: Args) -> Result {
     context
         .with_remote(async |remote| {
-            let download = download(context, remote)?;
+            let progress = silent_progress(context)?;
+            let download = download(remote, &progress);
+
             let mut output = tokio::io::stdout();
             let mut each = Each::new();
             for file in &args.files {
                 let path = file.as_bytes();
                 let result = match remote.existing(path, Last::Follow).await {
-                    Ok((_, attr)) => download.stream(path, &attr, &mut output).await,
+                    Ok((_, attr)) => download.stream(path, &attr, &mut output).await.map_err(Into::into),
                     Err(error) => Err(error),
                 };
                 each.record(result)?;
@@ -36,12 +38,12 @@ pub async fn run(context: &Context, args: Args) -> Result {
         .await
 }
 
-/// A download without a progress bar, which would run through the text.
-pub fn download(context: &Context, remote: &Remote) -> Result<Download> {
-    Ok(Download {
-        remote: remote.clone(),
-        env: context.env.clone(),
-        options: Options { recursive: false, preserve: false, keep_existing: false },
-        progress: Progress::new(Output { quiet: true, ..context.output }, None).about("catching signals")?,
-    })
+/// A progress bar would run through the text.
+pub fn silent_progress(context: &Context) -> Result<Progress> {
+    Progress::new(Output { quiet: true, ..context.output }, None).about("catching signals")
+}
+
+pub fn download<'a>(remote: &Remote, progress: &'a Progress) -> Download<'a> {
+    let options = Options { recursive: false, preserve: false, keep_existing: false };
+    Download { fs: remote.fs(), options, control: progress.control() }
 }

@@ -4,10 +4,10 @@ use crate::context::Context;
 use crate::each::Each;
 use crate::error::{About, CliError};
 use crate::file_access::{Last, Remote, base_name};
-use crate::transfer::download::Download;
+use crate::transfer::Progress;
 use crate::transfer::sync::{self, Operand, Request};
-use crate::transfer::{Options, Progress};
 use crate::{Result, format, json};
+use dfs_client::transfer::{Download, Options};
 use dfs_client::v1::Kind;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -77,20 +77,14 @@ pub async fn run(context: &Context, args: Args) -> Result {
                 remote.refuse_ambiguous(&sources).await?;
             }
 
-            let download = Download {
-                remote: remote.clone(),
-                env: context.env.clone(),
-                options,
-                progress: Progress::new(context.output, Some(0)).about("catching signals")?,
-            };
-
+            let progress = Progress::new(context.output, Some(0)).about("catching signals")?;
             let mut each = Each::new();
             for path in &paths {
-                each.record(get_path(remote, &download, path, &target, pipe).await)?;
+                each.record(get_path(remote, options, &progress, path, &target, pipe).await)?;
             }
-            download.progress.bar.finish_and_clear();
+            progress.bar.finish_and_clear();
 
-            let (files, bytes, errors) = download.progress.counts();
+            let (files, bytes, errors) = progress.counts();
             let failed = each.failed || errors > 0;
             if !pipe {
                 context.output.summary(
@@ -103,12 +97,21 @@ pub async fn run(context: &Context, args: Args) -> Result {
         .await
 }
 
-async fn get_path(remote: &Remote, download: &Download, path: &[u8], target: &Path, pipe: bool) -> Result {
+async fn get_path(
+    remote: &Remote,
+    options: Options,
+    progress: &Progress,
+    path: &[u8],
+    target: &Path,
+    pipe: bool,
+) -> Result {
     let (_, attr) = remote.existing(path, Last::Follow).await?;
-    download.progress.bar.set_message(format::name(path));
-    download.progress.bar.inc_length(attr.size);
+    progress.bar.set_message(format::name(path));
+    progress.bar.inc_length(attr.size);
+
+    let download = Download { fs: remote.fs(), options, control: progress.control() };
     if pipe {
-        return download.stream(path, &attr, &mut tokio::io::stdout()).await;
+        return Ok(download.stream(path, &attr, &mut tokio::io::stdout()).await?);
     }
 
     // "name/" is a directory, and only directories make it.
@@ -116,7 +119,7 @@ async fn get_path(remote: &Remote, download: &Download, path: &[u8], target: &Pa
     if names_missing_dir && attr.kind() != Kind::Dir {
         return Err(CliError::failed(target.display(), "Not a directory"));
     }
-    download.path(path, &attr, &local_path(path, target)).await
+    Ok(download.path(path, &attr, &local_path(path, target)).await?)
 }
 
 /// Where a source is written.

@@ -4,10 +4,10 @@ use crate::context::Context;
 use crate::each::Each;
 use crate::error::{About, CliError};
 use crate::file_access::{Remote, base_name};
+use crate::transfer::Progress;
 use crate::transfer::sync::{self, Operand, Request};
-use crate::transfer::upload::Upload;
-use crate::transfer::{Options, Progress};
 use crate::{Result, format, json};
+use dfs_client::transfer::{Options, Upload};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
@@ -63,16 +63,10 @@ pub async fn run(context: &Context, args: Args) -> Result {
                 remote.refuse_ambiguous_target(args.target.as_bytes(), &names).await?;
             }
 
-            let upload = Upload {
-                remote: remote.clone(),
-                env: context.env.clone(),
-                options,
-                progress: Progress::new(context.output, total).about("catching signals")?,
-            };
-
-            let result = put_all(remote, &upload, &sources, &args.target.into_vec()).await;
-            upload.progress.bar.finish_and_clear();
-            let (files, bytes, errors) = upload.progress.counts();
+            let progress = Progress::new(context.output, total).about("catching signals")?;
+            let result = put_all(remote, options, &progress, &sources, &args.target.into_vec()).await;
+            progress.bar.finish_and_clear();
+            let (files, bytes, errors) = progress.counts();
             if matches!(result, Err(CliError::Interrupted | CliError::Usage(_))) {
                 return result;
             }
@@ -87,19 +81,27 @@ pub async fn run(context: &Context, args: Args) -> Result {
         .await
 }
 
-async fn put_all(remote: &Remote, upload: &Upload, sources: &[PathBuf], target: &[u8]) -> Result {
+async fn put_all(
+    remote: &Remote,
+    options: Options,
+    progress: &Progress,
+    sources: &[PathBuf],
+    target: &[u8],
+) -> Result {
     remote.is_target_dir(sources.len(), target).await?;
+
+    let upload = Upload { fs: remote.fs(), umask: remote.umask, options, control: progress.control() };
     if sources[0].as_os_str() == "-" {
         let place = remote.file_place(target).await?;
-        return upload.stream(tokio::io::stdin(), &place, 0o666).await;
+        return Ok(upload.stream(tokio::io::stdin(), &place.into(), 0o666).await?);
     }
 
     let mut each = Each::new();
     for source in sources {
-        upload.progress.bar.set_message(format::name(source.as_os_str().as_bytes()));
+        progress.bar.set_message(format::name(source.as_os_str().as_bytes()));
         let result = match name_of(source) {
             Ok(name) => match remote.destination(target, &name).await {
-                Ok(place) => upload.path(source, place).await,
+                Ok(place) => upload.path(source, place.into()).await.map_err(Into::into),
                 Err(error) => Err(error),
             },
             Err(error) => Err(error),

@@ -66,10 +66,12 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
             let rows: Vec<_> = versions.iter().map(|version| row(version, &file)).collect();
             context.output.text(&table(&[">NUMBER", ">SIZE", "KEPT", ""], &rows))
         }
-        Command::Cat(choice) => cat::download(context, remote)?
-            .stream(path, &choose(choice)?.1, &mut tokio::io::stdout())
-            .await
-            .map(drop),
+        Command::Cat(choice) => {
+            let progress = cat::silent_progress(context)?;
+            let (_, version) = choose(choice)?;
+            cat::download(remote, &progress).stream(path, &version, &mut tokio::io::stdout()).await?;
+            Ok(())
+        }
         Command::Restore(choice) => {
             let (number, version) = choose(choice)?;
             remote.history().restore_version(InodeNo(file.ino), &version).await.about(place.shown())?;

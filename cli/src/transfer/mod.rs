@@ -1,40 +1,14 @@
-//! Parallel transfers between the cluster and local files or pipes.
+//! The progress and the interruption of transfers, and `dfs sync`.
 
-pub mod download;
-pub mod ranges;
 pub mod sync;
-pub mod upload;
 
 use crate::Result;
 use crate::error::{CliError, print_error};
 use crate::output::Output;
-use futures::StreamExt;
+use dfs_client::transfer::{Control, Observer, TransferError};
 use indicatif::ProgressBar;
 use std::sync::atomic::{AtomicU64, Ordering};
-use tokio::sync::{mpsc, watch};
-
-/// How much is read or written in one step, in bytes.
-pub const STEP: usize = 1 << 20;
-/// How long a piece is that one worker moves from its beginning to its end, in bytes: what a chunk holds by
-/// default.
-pub const PIECE: u64 = 64 << 20;
-/// How many pieces of one file are moved at a time.
-pub const PIECES_AT_ONCE: usize = 4;
-/// How many files are moved at a time.
-const FILES_AT_ONCE: usize = 16;
-/// How many files may wait for their turn.
-const FILES_WAITING: usize = 256;
-
-/// The options of a transfer.
-#[derive(Clone, Copy, Debug)]
-pub struct Options {
-    /// Whole trees.
-    pub recursive: bool,
-    /// Modes and modification times stay what they are.
-    pub preserve: bool,
-    /// What is there stays.
-    pub keep_existing: bool,
-}
+use tokio::sync::watch;
 
 /// The progress of a transfer: the progress bar, the counts for the summary, and whether to continue.
 pub struct Progress {
@@ -57,15 +31,9 @@ impl Progress {
         })
     }
 
-    /// Bytes have been moved.
-    pub fn add_bytes(&self, bytes: u64) {
-        self.bytes.fetch_add(bytes, Ordering::Relaxed);
-        self.bar.inc(bytes);
-    }
-
-    /// A file is complete.
-    pub fn file_done(&self) {
-        self.files.fetch_add(1, Ordering::Relaxed);
+    /// For an upload or a download.
+    pub fn control(&self) -> Control<'_> {
+        Control { observer: self, stop: self.stop.0.clone() }
     }
 
     /// Reports the error of one file; the others continue. An interrupt stops all of them and is reported
@@ -86,26 +54,20 @@ impl Progress {
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         (count(&self.files), count(&self.bytes), count(&self.errors))
     }
+}
 
-    /// Moves a tree: `walk` finds what is in it and sends it; several at a time are moved by `work`.
-    pub async fn tree<J, W: Future<Output = Result>, M: Future<Output = Result>>(
-        &self,
-        walk: impl FnOnce(mpsc::Sender<J>) -> W,
-        work: impl Fn(J) -> M,
-    ) -> Result {
-        let (sender, receiver) = mpsc::channel(FILES_WAITING);
-        let jobs = futures::stream::unfold(receiver, |mut receiver| async move {
-            receiver.recv().await.map(|job| (job, receiver))
-        });
-        let work = &work;
-        let moving = jobs.for_each_concurrent(FILES_AT_ONCE, |job| async move {
-            if !self.stop.is_stopped() {
-                self.record(work(job).await);
-            }
-        });
-        let (walked, ()) = tokio::join!(walk(sender), moving);
-        walked?;
-        if self.stop.is_stopped() { Err(CliError::Interrupted) } else { Ok(()) }
+impl Observer for Progress {
+    fn add_bytes(&self, bytes: u64) {
+        self.bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.bar.inc(bytes);
+    }
+
+    fn file_done(&self) {
+        self.files.fetch_add(1, Ordering::Relaxed);
+    }
+
+    fn failed(&self, error: TransferError) {
+        self.record(Err(error.into()));
     }
 }
 
@@ -174,12 +136,6 @@ fn is_ignored(signal: libc::c_int) -> bool {
     result == 0 && action.sa_sigaction == libc::SIG_IGN
 }
 
-/// A name for what is not whole yet, next to where it will be.
-pub fn temporary_name(name: &[u8], random: u64) -> Vec<u8> {
-    let kept = &name[..name.len().min(200)];
-    [b".", kept, format!(".{random:016x}.part").as_bytes()].concat()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -197,11 +153,5 @@ mod tests {
         assert_eq!(progress.counts(), (0, 0, 0));
         progress.record(Err(CliError::failed("a", "on purpose")));
         assert_eq!(progress.counts(), (0, 0, 1));
-    }
-
-    #[test]
-    fn temporary_names_are_hidden_and_never_too_long() {
-        assert_eq!(temporary_name(b"a", 255), b".a.00000000000000ff.part");
-        assert!(temporary_name(&[b'x'; 255], u64::MAX).len() <= dfs_proto::limits::NAME_MAX);
     }
 }

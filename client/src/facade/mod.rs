@@ -16,6 +16,7 @@ mod path;
 mod publish;
 mod restore;
 mod sharing;
+pub mod transfer;
 pub mod tree;
 
 pub use admin::Admin;

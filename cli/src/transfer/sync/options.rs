@@ -1,9 +1,10 @@
 //! The flags that `dfs put` and `dfs get` share with rsync, and what they mean together with the others.
 
 use super::exclude::Pattern;
+use crate::Result;
 use crate::error::CliError;
-use crate::{Result, transfer};
 use clap::builder::{OsStringValueParser, TypedValueParser};
+use dfs_client::transfer;
 use std::os::unix::ffi::OsStrExt;
 
 // The -n of rsync is --dry-run, so `-an --delete` must not delete anything.

@@ -5,6 +5,7 @@ use crate::json::{self, NotKept, TransferAction};
 use crate::output::{Output, json_line};
 use crate::transfer::Progress;
 use crate::{Result, format};
+use dfs_client::transfer::Observer;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::fmt::Display;

@@ -6,9 +6,8 @@ use super::state::{Engine, Item};
 use crate::Result;
 use crate::error::{About, CliError};
 use crate::transfer::sync::tree::{Detail, InodeId, InodeOf, Tree};
-use crate::transfer::{PIECE, PIECES_AT_ONCE, STEP, ranges};
+use dfs_client::transfer::{Cause, Observer, STEP, ranges};
 use dfs_client::v1::Timestamp;
-use futures::{TryStreamExt, stream};
 use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
@@ -95,8 +94,7 @@ impl<S: Tree, T: Tree> Engine<S, T> {
         let size = item.inode.stamp.size;
         let data = self.source.data_ranges(input, size).await.about(&item.origin)?;
         let copy_piece = async |piece: Range<u64>| {
-            let needs_own_readahead = piece.start > 0 && piece.end - piece.start > STEP as u64;
-            if !needs_own_readahead {
+            if !ranges::needs_own_readahead(&piece) {
                 return self.copy_range(item, input, output, piece).await;
             }
 
@@ -104,8 +102,7 @@ impl<S: Tree, T: Tree> Engine<S, T> {
             let copied = self.copy_range(item, &own, output, piece).await;
             copied.and(self.source.release(own).await.about(&item.origin))
         };
-        let pieces = stream::iter(ranges::pieces(&data, PIECE).into_iter().map(Ok));
-        pieces.try_for_each_concurrent(PIECES_AT_ONCE, &copy_piece).await?;
+        ranges::copy_pieces(&data, &copy_piece).await?;
 
         let ends_with_hole = data.last().map_or(0, |last| last.end) < size;
         if ends_with_hole {
@@ -121,21 +118,13 @@ impl<S: Tree, T: Tree> Engine<S, T> {
         output: &T::File,
         range: Range<u64>,
     ) -> Result {
-        let shown = self.shown(&item.path);
-        let mut at = range.start;
-        while at < range.end {
-            let wanted = usize::try_from(range.end - at).map_or(STEP, |left| left.min(STEP));
-            let block = self.source.read(input, at, wanted).await.about(&item.origin)?;
-            if block.is_empty() {
-                return Err(CliError::failed(&item.origin, "became shorter while it was read"));
-            }
+        let shown = &self.shown(&item.path);
+        let read = |at, wanted| async move { self.source.read(input, at, wanted).await.about(&item.origin) };
+        let write = |at, block| async move { self.target.write(output, at, block).await.about(shown) };
+        let moved = |bytes| self.report.progress.add_bytes(bytes);
 
-            let length = block.len() as u64;
-            self.target.write(output, at, block).await.about(&shown)?;
-            self.report.progress.add_bytes(length);
-            at += length;
-        }
-        Ok(())
+        let is_whole = ranges::copy_piece(range, read, write, moved).await?;
+        if is_whole { Ok(()) } else { Err(CliError::failed(&item.origin, Cause::Shortened)) }
     }
 }
 

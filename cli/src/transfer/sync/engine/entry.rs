@@ -8,6 +8,7 @@ use crate::transfer::sync::attributes::{Attributes, PROTECTING_FLAGS, Step, plan
 use crate::transfer::sync::temporary;
 use crate::transfer::sync::tree::{InodeId, InodeOf, Tree};
 use crate::{Result, format};
+use dfs_client::transfer::Observer;
 use dfs_client::v1::Kind;
 use std::rc::Rc;
 

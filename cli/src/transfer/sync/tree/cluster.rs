@@ -4,9 +4,9 @@
 use super::interface::{Detail, Inode, InodeOf, Shape, Stamp, Tree, TreeResult};
 use crate::Result;
 use crate::file_access::{Last, Remote};
-use crate::transfer::ranges;
 use crate::transfer::sync::attributes::{Attributes, STORED_FLAGS, Step};
 use bytes::Bytes;
+use dfs_client::transfer::ranges;
 use dfs_client::v1::{Attr, Create, Cred, Kind, SetAttr};
 use dfs_client::{
     DirectoryTurns, ErrorCode, FsError, FsResult, InodeNo, OpenFile, OpenFlags, Privileges, Removal,

@@ -6,10 +6,10 @@
 
 use super::interface::{Detail, Inode, InodeOf, Shape, Stamp, Tree, TreeError, TreeResult};
 use crate::error::About;
-use crate::transfer::ranges;
 use crate::transfer::sync::attributes::{Attributes, STORED_FLAGS, Step};
 use crate::{Result, format};
 use bytes::Bytes;
+use dfs_client::transfer::ranges;
 use dfs_client::v1::{Cred, Kind, Timestamp};
 use rustix::fs::{self, AtFlags, CWD, FileType, IFlags, Mode, OFlags, Timespec, Timestamps, XattrFlags};
 use rustix::io::Errno;

@@ -1,14 +1,11 @@
 //! Downloads to local files and pipes. A local file gets its final name only when it is complete.
 
-use super::{Options, PIECE, PIECES_AT_ONCE, Progress, STEP, ranges, temporary_name};
-use crate::error::{About, CliError};
-use crate::file_access::{Listing, Remote, join};
-use crate::{Result, format};
+use super::error::{About, Cause, Result, TransferError, failed};
+use super::{Control, Options, STEP, bytes_of, ranges, temporary_name};
+use crate::tree::{Walk, join};
+use crate::{FileSystem, Inode, InodeNo, OpenFile, OpenFlags};
 use bytes::Bytes;
-use dfs_client::v1::{Attr, Kind};
-use dfs_client::{InodeNo, OpenFile, OpenFlags};
-use dfs_env::Env;
-use futures::TryStreamExt;
+use dfs_proto::v1::{Attr, ErrorCode, Kind};
 use std::cell::RefCell;
 use std::ffi::OsStr;
 use std::fs::{File, FileTimes, Metadata, Permissions};
@@ -24,11 +21,13 @@ const READ: OpenFlags =
     OpenFlags { read: true, write: false, append: false, truncate: false, exec: false, sync: false };
 
 /// The context of a download.
-pub struct Download {
-    pub remote: Remote,
-    pub env: Env,
+pub struct Download<'o> {
+    /// The session and the user.
+    pub fs: FileSystem,
+    /// What is moved and kept.
     pub options: Options,
-    pub progress: Progress,
+    /// Its progress and its stop.
+    pub control: Control<'o>,
 }
 
 /// One entry of a tree that is being downloaded.
@@ -38,12 +37,12 @@ struct Job {
     local: PathBuf,
 }
 
-impl Download {
+impl Download<'_> {
     /// Downloads a file or, with `recursive`, a tree to `local`.
     pub async fn path(&self, path: &[u8], attr: &Attr, local: &Path) -> Result {
         match attr.kind() {
             Kind::Dir if self.options.recursive => self.tree(path, attr, local).await,
-            Kind::Dir => Err(CliError::failed(format::name(path), "Is a directory (-r copies it)")),
+            Kind::Dir => Err(failed(path, Cause::NotRecursive)),
             _ => self.download_entry(path, attr, &follow_file_link(local)?).await,
         }
     }
@@ -51,28 +50,27 @@ impl Download {
     /// Writes a whole file to a pipe. It may grow meanwhile: what is there is read to its end.
     pub async fn stream(&self, path: &[u8], attr: &Attr, output: &mut (impl AsyncWrite + Unpin)) -> Result {
         require_file(path, attr)?;
-        let shown = format::name(path);
         let ino = InodeNo(attr.ino);
-        let open = self.remote.client.open(&self.remote.cred, ino, READ).await.about(&shown)?;
+        let open = self.fs.client.open(&self.fs.cred, ino, READ).await.about(path)?;
         let copy = async {
-            let size = self.remote.client.getattr(ino).await.about(&shown)?.size;
+            let size = self.fs.client.getattr(ino).await.about(path)?.size;
             let mut at = 0;
             loop {
-                let block = self.remote.client.read(&open, at, STEP).await.about(&shown)?;
+                let block = self.fs.client.read(&open, at, STEP).await.about(path)?;
                 if block.is_empty() {
-                    output.flush().await.about("standard output")?;
-                    return if at < size { Err(truncated_error(&shown)) } else { Ok(()) };
+                    output.flush().await.map_err(TransferError::Output)?;
+                    return if at < size { Err(failed(path, Cause::Shortened)) } else { Ok(()) };
                 }
-                output.write_all(&block).await.about("standard output")?;
+                output.write_all(&block).await.map_err(TransferError::Output)?;
                 at += block.len() as u64;
-                self.progress.add_bytes(block.len() as u64);
+                self.control.observer.add_bytes(block.len() as u64);
             }
         };
 
-        let copied = self.progress.stop.unless_interrupted(copy).await;
-        let released = self.remote.client.release(Arc::clone(&open)).await.about(&shown);
+        let copied = self.control.unless_interrupted(copy).await;
+        let released = self.fs.client.release(Arc::clone(&open)).await.about(path);
         copied?;
-        self.progress.file_done();
+        self.control.observer.file_done();
         released
     }
 
@@ -84,22 +82,22 @@ impl Download {
         }
 
         if attr.kind() == Kind::Symlink {
-            let target = self.remote.client.readlink(InodeNo(attr.ino)).await.about(format::name(path))?;
+            let target = self.fs.client.readlink(InodeNo(attr.ino)).await.about(path)?;
             let replaced = existing.is_some_and(|existing| existing.is_symlink());
-            symlink(OsStr::from_bytes(&target), local, replaced, self.env.random()).about(local.display())?;
-            self.progress.file_done();
+            symlink(OsStr::from_bytes(&target), local, replaced, rand::random()).about(bytes_of(local))?;
+            self.control.observer.file_done();
             return Ok(());
         }
 
         require_file(path, attr)?;
         match std::fs::metadata(local) {
-            Ok(meta) if meta.is_dir() => Err(CliError::failed(local.display(), "Is a directory")),
+            Ok(meta) if meta.is_dir() => Err(failed(bytes_of(local), ErrorCode::ErrorIsDir)),
             // A device or a named pipe is written to, not replaced.
             Ok(meta) if !meta.is_file() => {
                 // A named pipe opens only when it has a reader, which may be never.
                 let opening =
-                    async { tokio::fs::File::options().write(true).open(local).await.about(local.display()) };
-                let mut output = self.progress.stop.unless_interrupted(opening).await?;
+                    async { tokio::fs::File::options().write(true).open(local).await.about(bytes_of(local)) };
+                let mut output = self.control.unless_interrupted(opening).await?;
                 self.stream(path, attr, &mut output).await
             }
             _ => self.download_file(path, attr, local).await,
@@ -109,12 +107,11 @@ impl Download {
     /// One regular file: under a temporary name, then renamed. One that it replaces leaves it its mode and
     /// owner.
     async fn download_file(&self, path: &[u8], attr: &Attr, local: &Path) -> Result {
-        let shown = format::name(path);
         let Some(name) = local.file_name() else {
-            return Err(CliError::failed(local.display(), "Is a directory"));
+            return Err(failed(bytes_of(local), ErrorCode::ErrorIsDir));
         };
 
-        let part = temporary_name(name.as_bytes(), self.env.random());
+        let part = temporary_name(name.as_bytes(), rand::random());
         let part = local.with_file_name(OsStr::from_bytes(&part));
         let old = std::fs::symlink_metadata(local).ok().filter(Metadata::is_file);
         let file = File::options()
@@ -122,16 +119,16 @@ impl Download {
             .create_new(true)
             .mode(old.as_ref().map_or(attr.mode, Metadata::mode) & 0o777)
             .open(&part)
-            .about(local.display())?;
+            .about(bytes_of(local))?;
 
         let file = Arc::new(file);
         let work = async {
-            let attr = self.copy_pieces(&shown, InodeNo(attr.ino), &file, local).await?;
-            self.finish(&attr, &file, old.as_ref()).about(local.display())?;
-            std::fs::rename(&part, local).about(local.display())
+            let attr = self.copy_pieces(path, InodeNo(attr.ino), &file, local).await?;
+            self.finish(&attr, &file, old.as_ref()).about(bytes_of(local))?;
+            std::fs::rename(&part, local).about(bytes_of(local))
         };
 
-        let result = self.progress.stop.unless_interrupted(work).await;
+        let result = self.control.unless_interrupted(work).await;
         if result.is_err()
             && let Err(error) = std::fs::remove_file(&part)
         {
@@ -139,7 +136,7 @@ impl Download {
         }
 
         result?;
-        self.progress.file_done();
+        self.control.observer.file_done();
         Ok(())
     }
 
@@ -152,34 +149,37 @@ impl Download {
         if self.options.preserve { preserve_attributes(attr, file) } else { Ok(()) }
     }
 
-    /// The data of a file, several pieces at a time; each has an open file of its own, so that each reads
-    /// ahead. Answers the attributes as of the open: those in a directory's listing lack what others have
+    /// The data of a file, several pieces at a time.
+    /// Answers the attributes as of the open: those in a directory's listing lack what others have
     /// written and not committed yet.
-    async fn copy_pieces(&self, shown: &str, ino: InodeNo, file: &Arc<File>, local: &Path) -> Result<Attr> {
-        let client = &self.remote.client;
-        let open = client.open(&self.remote.cred, ino, READ).await.about(shown)?;
+    async fn copy_pieces(&self, path: &[u8], ino: InodeNo, file: &Arc<File>, local: &Path) -> Result<Attr> {
+        let client = &self.fs.client;
+        let open = client.open(&self.fs.cred, ino, READ).await.about(path)?;
         let copy = async {
-            let attr = client.getattr(ino).await.about(shown)?;
-            let data = ranges::remote_data(client, &open, attr.size).await.about(shown)?;
+            let attr = client.getattr(ino).await.about(path)?;
+            let data = ranges::remote_data(client, &open, attr.size).await.about(path)?;
             // What looks like a hole at the end may have been cut off meanwhile.
             let hole = data.last().map_or(0, |last| last.end) < attr.size;
-            if hole && client.getattr(ino).await.about(shown)?.size < attr.size {
-                return Err(truncated_error(shown));
+            if hole && client.getattr(ino).await.about(path)?.size < attr.size {
+                return Err(failed(path, Cause::Shortened));
             }
 
-            let pieces = ranges::pieces(&data, PIECE);
-            let is_single_piece = pieces.len() == 1;
-            futures::stream::iter(pieces.into_iter().map(Ok))
-                .try_for_each_concurrent(PIECES_AT_ONCE, |piece| {
-                    let open = is_single_piece.then(|| Arc::clone(&open));
-                    self.copy_piece(shown, ino, open, piece, file, local)
-                })
-                .await?;
+            let open = &open;
+            let copy_piece = |piece| async move {
+                if !ranges::needs_own_readahead(&piece) {
+                    return self.copy_piece(path, open, piece, file, local).await;
+                }
+
+                let own = client.open(&self.fs.cred, ino, READ).await.about(path)?;
+                let copied = self.copy_piece(path, &own, piece, file, local).await;
+                copied.and(client.release(own).await.about(path))
+            };
+            ranges::copy_pieces(&data, copy_piece).await?;
             Ok(attr)
         };
 
         let copied = copy.await;
-        let released = client.release(open).await.about(shown);
+        let released = client.release(open).await.about(path);
         let attr = copied?;
         released?;
         Ok(attr)
@@ -187,49 +187,25 @@ impl Download {
 
     async fn copy_piece(
         &self,
-        shown: &str,
-        ino: InodeNo,
-        given: Option<Arc<OpenFile>>,
+        path: &[u8],
+        open: &OpenFile,
         piece: Range<u64>,
         file: &Arc<File>,
         local: &Path,
     ) -> Result {
-        let client = &self.remote.client;
-        let own = match given {
-            Some(_) => None,
-            None => Some(client.open(&self.remote.cred, ino, READ).await.about(shown)?),
-        };
-        let Some(open) = given.as_ref().or(own.as_ref()) else { return Ok(()) };
+        let read = |at, wanted| async move { self.fs.client.read(open, at, wanted).await.about(path) };
+        let write = |at, block| async move { write_block(file, at, block).await.about(bytes_of(local)) };
+        let moved = |bytes| self.control.observer.add_bytes(bytes);
 
-        let copy = async {
-            let mut at = piece.start;
-            while at < piece.end {
-                let want = usize::try_from(piece.end - at).map_or(STEP, |left| left.min(STEP));
-                let block = client.read(open, at, want).await.about(shown)?;
-                if block.is_empty() {
-                    return Err(truncated_error(shown));
-                }
-                let length = block.len() as u64;
-                write_block(file, at, block).await.about(local.display())?;
-                at += length;
-                self.progress.add_bytes(length);
-            }
-
-            Ok(())
-        };
-
-        let copied = copy.await;
-        match own {
-            Some(own) => copied.and(client.release(own).await.about(shown)),
-            None => copied,
-        }
+        let is_whole = ranges::copy_piece(piece, read, write, moved).await?;
+        if is_whole { Ok(()) } else { Err(failed(path, Cause::Shortened)) }
     }
 
     /// Downloads a tree: one task walks and makes directories, several move files.
     async fn tree(&self, path: &[u8], attr: &Attr, local: &Path) -> Result {
         let directories = RefCell::new(Vec::new());
         let walk = |jobs| self.walk(path, attr, local, jobs, &directories);
-        self.progress
+        self.control
             .tree(walk, |job: Job| async move { self.download_entry(&job.path, &job.attr, &job.local).await })
             .await?;
 
@@ -238,7 +214,7 @@ impl Download {
             // above may be in their way.
             for (attr, local) in directories.into_inner().iter().rev() {
                 let kept = File::open(local).and_then(|directory| preserve_attributes(attr, &directory));
-                self.progress.record(kept.about(local.display()));
+                self.control.record(kept.about(bytes_of(local)));
             }
         }
         Ok(())
@@ -253,57 +229,51 @@ impl Download {
         jobs: mpsc::Sender<Job>,
         directories: &RefCell<Vec<(Attr, PathBuf)>>,
     ) -> Result {
-        let mut pending = vec![(*attr, path.to_vec(), local.to_owned(), None)];
-        let mut first = true;
-        while let Some((attr, path, local, rest)) = pending.pop() {
-            let is_new = rest.is_none();
-            let mut listing = rest.unwrap_or_else(|| Listing::new(InodeNo(attr.ino), &path));
-            let listed = match make_directory(&local) {
-                Ok(()) => listing.next_batch(&self.remote).await,
-                Err(error) => Err(error),
-            };
-            let entries = match listed {
-                Err(error) if first => return Err(error),
+        make_directory(local)?;
+        directories.borrow_mut().push((*attr, local.to_owned()));
+
+        let top = Inode { fs: self.fs.clone(), attr: *attr };
+        let mut walk = Walk::of(top, (path.to_vec(), local.to_owned()));
+        let mut is_first = true;
+        while let Some(page) = walk.next_page().await {
+            let (path, local) = page.note;
+            let entries = match page.entries.about(&path) {
+                Ok(entries) => entries,
+                Err(error) if is_first => return Err(error),
                 Err(error) => {
-                    self.progress.record(Err(error));
+                    self.control.record(Err(error));
                     continue;
                 }
-                Ok(entries) => entries,
             };
 
-            first = false;
-            if is_new {
-                directories.borrow_mut().push((attr, local.clone()));
-            }
-            if listing.has_more() {
-                pending.push((attr, path.clone(), local.clone(), Some(listing)));
-            }
-
+            is_first = false;
             for entry in entries {
-                if self.progress.stop.is_stopped() {
-                    return Err(CliError::Interrupted);
+                if self.control.is_stopped() {
+                    return Err(TransferError::Interrupted);
                 }
 
                 // No server may lead us out of the directory.
                 if entry.name.contains(&b'/') || matches!(&entry.name[..], b"" | b"." | b"..") {
-                    self.progress.record(Err(CliError::failed(
-                        format::name(&path),
-                        "has an entry with an invalid name",
-                    )));
+                    self.control.record(Err(failed(&path, Cause::InvalidName)));
                     continue;
                 }
 
                 let path = join(&path, &entry.name);
                 let local = local.join(OsStr::from_bytes(&entry.name));
-                let Some(attr) = entry.attr else {
-                    self.progress
-                        .record(Err(CliError::failed(format::name(&path), "vanished while it was copied")));
+                let Some(inode) = page.dir.listed(&entry) else {
+                    self.control.record(Err(failed(&path, Cause::Vanished)));
                     continue;
                 };
-                if attr.kind() == Kind::Dir {
-                    pending.push((attr, path, local, None));
-                } else if jobs.send(Job { attr, path, local }).await.is_err() {
-                    return Ok(());
+
+                if !inode.is_dir() {
+                    if jobs.send(Job { attr: inode.attr, path, local }).await.is_err() {
+                        return Ok(());
+                    }
+                } else if let Err(error) = make_directory(&local) {
+                    self.control.record(Err(error));
+                } else {
+                    directories.borrow_mut().push((inode.attr, local.clone()));
+                    walk.descend(inode, (path, local));
                 }
             }
         }
@@ -346,16 +316,11 @@ fn preserve_attributes(attr: &Attr, file: &File) -> std::io::Result<()> {
     file.set_times(times)
 }
 
-/// A file ended before the size that it had when it was opened.
-fn truncated_error(shown: &str) -> CliError {
-    CliError::failed(shown, "became shorter while it was read")
-}
-
 /// Where a file goes whose local name the user gave: a symlink to a file stays, and what it leads to is
 /// replaced. It may be /dev/stdout.
 fn follow_file_link(local: &Path) -> Result<PathBuf> {
     if local.is_symlink() && local.is_file() {
-        local.canonicalize().about(local.display())
+        local.canonicalize().about(bytes_of(local))
     } else {
         Ok(local.to_owned())
     }
@@ -381,15 +346,15 @@ fn symlink(target: &OsStr, local: &Path, replaced: bool, random: u64) -> std::io
 fn make_directory(local: &Path) -> Result {
     match std::fs::create_dir(local) {
         Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists && local.is_dir() => Ok(()),
-        result => result.about(local.display()),
+        result => result.about(bytes_of(local)),
     }
 }
 
 fn require_file(path: &[u8], attr: &Attr) -> Result {
     match attr.kind() {
         Kind::File => Ok(()),
-        Kind::Dir => Err(CliError::failed(format::name(path), "Is a directory")),
-        kind => Err(CliError::failed(format::name(path), format!("is a {}, not a file", format::kind(kind)))),
+        Kind::Dir => Err(failed(path, ErrorCode::ErrorIsDir)),
+        kind => Err(failed(path, Cause::NotFile(kind))),
     }
 }
 

@@ -1,16 +1,13 @@
 //! Uploads from local files and pipes. A file is written under a temporary name, flushed and renamed, so it
 //! appears only when it is complete.
 
-use super::{Options, PIECE, PIECES_AT_ONCE, Progress, STEP, ranges, temporary_name};
-use crate::error::{About, CliError};
-use crate::file_access::{Place, Remote, join};
-use crate::{Result, format};
-use dfs_client::v1::{Attr, Create, Kind, SetAttr, Timestamp};
-use dfs_client::{InodeNo, OpenFile, OpenFlags, Privileges};
-use dfs_env::Env;
-use futures::TryStreamExt;
+use super::error::{About, Cause, Result, TransferError, failed};
+use super::{Control, Options, STEP, bytes_of, ranges, temporary_name};
+use crate::tree::join;
+use crate::{FileSystem, InodeNo, OpenFile, OpenFlags, Privileges};
+use bytes::Bytes;
+use dfs_proto::v1::{Attr, Create, ErrorCode, Kind, SetAttr, Timestamp};
 use std::cell::RefCell;
-use std::fmt::Display;
 use std::fs::{File, Metadata};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -20,27 +17,43 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::mpsc;
 
 /// The context of an upload.
-pub struct Upload {
-    pub remote: Remote,
-    pub env: Env,
+pub struct Upload<'o> {
+    /// The session and the user.
+    pub fs: FileSystem,
+    /// It applies to new files and directories, unless their modes are preserved.
+    pub umask: u32,
+    /// What is moved and kept.
     pub options: Options,
-    pub progress: Progress,
+    /// Its progress and its stop.
+    pub control: Control<'o>,
+}
+
+/// Where an upload goes.
+pub struct Destination {
+    /// The directory.
+    pub parent: InodeNo,
+    /// The name in it.
+    pub name: Vec<u8>,
+    /// What has that name now.
+    pub attr: Option<Attr>,
+    /// For errors.
+    pub path: Vec<u8>,
 }
 
 /// One file of a tree that is being uploaded.
 struct Job {
     local: PathBuf,
-    place: Place,
+    place: Destination,
 }
 
-impl Upload {
+impl Upload<'_> {
     /// Uploads one local file or, with `recursive`, a tree. What is named on the command line is followed
     /// when it is a symlink; inside trees symlinks stay symlinks.
-    pub async fn path(&self, local: &Path, place: Place) -> Result {
-        let meta = std::fs::metadata(local).about(local.display())?;
+    pub async fn path(&self, local: &Path, place: Destination) -> Result {
+        let meta = std::fs::metadata(local).about(bytes_of(local))?;
         if meta.is_dir() {
             if !self.options.recursive {
-                return Err(CliError::failed(local.display(), "Is a directory (-r copies it)"));
+                return Err(failed(bytes_of(local), Cause::NotRecursive));
             }
             return self.tree(local, place).await;
         }
@@ -53,72 +66,75 @@ impl Upload {
         }
 
         // A named pipe opens only when it has a writer, which may be never.
-        let opening = async { tokio::fs::File::open(local).await.about(local.display()) };
-        let input = self.progress.stop.unless_interrupted(opening).await?;
+        let opening = async { tokio::fs::File::open(local).await.about(bytes_of(local)) };
+        let input = self.control.unless_interrupted(opening).await?;
         self.stream(input, &place, 0o666).await
     }
 
     /// Uploads one regular file.
-    async fn upload_file(&self, local: &Path, place: &Place) -> Result {
+    async fn upload_file(&self, local: &Path, place: &Destination) -> Result {
         if self.should_skip(place)? {
             return Ok(());
         }
 
-        let file = File::open(local).about(local.display())?;
-        let meta = file.metadata().about(local.display())?;
+        let file = File::open(local).about(bytes_of(local))?;
+        let meta = file.metadata().about(bytes_of(local))?;
         let size = meta.len();
         self.replace(place, meta.mode() & 0o777, Some(&meta), |open| async move {
             if size > 0 {
                 self.copy_pieces(Arc::new(file), local, size, open).await
             } else {
                 // Those of /proc say that they are empty, and are not.
-                self.copy(tokio::fs::File::from_std(file), local.display(), &open, place).await
+                self.copy(
+                    tokio::fs::File::from_std(file),
+                    |error| failed(bytes_of(local), error),
+                    &open,
+                    place,
+                )
+                .await
             }
         })
         .await
     }
 
     /// Uploads what comes out of a pipe.
-    pub async fn stream(&self, input: impl AsyncRead + Unpin, place: &Place, mode: u32) -> Result {
+    pub async fn stream(&self, input: impl AsyncRead + Unpin, place: &Destination, mode: u32) -> Result {
         if self.should_skip(place)? {
             return Ok(());
         }
         self.replace(place, mode, None, |open| async move {
-            self.copy(input, "reading the input", &open, place).await
+            self.copy(input, TransferError::Input, &open, place).await
         })
         .await
     }
 
-    /// Writes what an input says until its end, and answers how much that was. `named`: for its errors.
+    /// Writes what an input says until its end, and answers how much that was.
     async fn copy(
         &self,
         mut input: impl AsyncRead + Unpin,
-        named: impl Display,
+        input_error: impl Fn(std::io::Error) -> TransferError,
         open: &OpenFile,
-        place: &Place,
+        place: &Destination,
     ) -> Result<u64> {
         let mut buffer = vec![0; STEP];
-        let privileges = Privileges::of_writer(&self.remote.cred);
+        let privileges = Privileges::of_writer(&self.fs.cred);
         let mut at = 0;
         loop {
-            let filled = fill(&mut input, &mut buffer).await.about(&named)?;
+            let filled = fill(&mut input, &mut buffer).await.map_err(&input_error)?;
             if filled == 0 {
                 return Ok(at);
             }
-            self.remote.client.write(open, at, &buffer[..filled], &privileges).await.about(place.shown())?;
+            self.fs.client.write(open, at, &buffer[..filled], &privileges).await.about(&place.path)?;
             at += filled as u64;
-            self.progress.add_bytes(filled as u64);
+            self.control.observer.add_bytes(filled as u64);
         }
     }
 
     /// Whether what is there stays.
-    fn should_skip(&self, place: &Place) -> Result<bool> {
+    fn should_skip(&self, place: &Destination) -> Result<bool> {
         match &place.attr {
-            Some(attr) if attr.kind() == Kind::Dir => Err(CliError::failed(place.shown(), "Is a directory")),
-            Some(attr) if attr.kind() != Kind::File => Err(CliError::failed(
-                place.shown(),
-                format!("is a {}, not a file", format::kind(attr.kind())),
-            )),
+            Some(attr) if attr.kind() == Kind::Dir => Err(failed(&place.path, ErrorCode::ErrorIsDir)),
+            Some(attr) if attr.kind() != Kind::File => Err(failed(&place.path, Cause::NotFile(attr.kind()))),
             existing => Ok(existing.is_some() && self.options.keep_existing),
         }
     }
@@ -127,59 +143,59 @@ impl Upload {
     /// renames it.
     async fn replace<F: Future<Output = Result<u64>>>(
         &self,
-        place: &Place,
+        place: &Destination,
         mode: u32,
         meta: Option<&Metadata>,
         fill: impl FnOnce(Arc<OpenFile>) -> F,
     ) -> Result {
-        let client = &self.remote.client;
-        let cred = &self.remote.cred;
-        let name = temporary_name(&place.name, self.env.random());
+        let client = &self.fs.client;
+        let cred = &self.fs.cred;
+        let name = temporary_name(&place.name, rand::random());
         let request = Create {
             parent: place.parent.get(),
             name: name.clone().into(),
             kind: Kind::File.into(),
             // A file that is replaced keeps its mode.
             mode: place.attr.as_ref().map_or(mode, |attr| attr.mode & 0o777),
-            umask: if place.attr.is_some() || self.options.preserve { 0 } else { self.remote.umask },
+            umask: if place.attr.is_some() || self.options.preserve { 0 } else { self.umask },
             exclusive: true,
             ..Create::default()
         };
 
         let flags = OpenFlags { write: true, ..OpenFlags::default() };
-        let (entry, open) = client.create_open(cred, request, flags).await.about(place.shown())?;
+        let (entry, open) = client.create_open(cred, request, flags).await.about(&place.path)?;
         let work = async {
             let size = fill(Arc::clone(&open)).await?;
-            client.flush(&open).await.about(place.shown())?;
+            client.flush(&open).await.about(&place.path)?;
             self.finish(&entry.attr, size, meta, place).await?;
             client
                 .rename(cred, place.parent, &name, place.parent, &place.name, false, false)
                 .await
-                .about(place.shown())
+                .about(&place.path)
         };
 
-        let result = self.progress.stop.unless_interrupted(work).await;
+        let result = self.control.unless_interrupted(work).await;
         if result.is_err() {
             // The first error is what the user must hear of; a temporary file that stays is hidden, and named
             // so.
             if let Err(error) = client.unlink(cred, place.parent, &name).await {
-                tracing::warn!(%error, name = %format::name(&name), "cannot remove a temporary file");
+                tracing::warn!(%error, name = %String::from_utf8_lossy(&name), "cannot remove a temporary file");
             } else {
                 client.abandon_removed_file(&open);
             }
         }
 
-        let released = client.release(open).await.about(place.shown());
+        let released = client.release(open).await.about(&place.path);
         result?;
         released?;
-        self.progress.file_done();
+        self.control.observer.file_done();
         Ok(())
     }
 
     /// Size (a hole at the end was not written), owner, mode and times.
-    async fn finish(&self, attr: &Attr, size: u64, meta: Option<&Metadata>, place: &Place) -> Result {
+    async fn finish(&self, attr: &Attr, size: u64, meta: Option<&Metadata>, place: &Destination) -> Result {
         let kept = meta.filter(|_| self.options.preserve);
-        let now = self.remote.client.getattr(InodeNo(attr.ino)).await.about(place.shown())?;
+        let now = self.fs.client.getattr(InodeNo(attr.ino)).await.about(&place.path)?;
         // A file that is replaced keeps its owner, too, if root does it: only root can give files away.
         let owner = place.attr.filter(|old| now.uid == 0 && (now.uid, now.gid) != (old.uid, old.gid));
         if now.size == size && kept.is_none() && owner.is_none() {
@@ -193,7 +209,7 @@ impl Upload {
             gid: owner.map(|old| old.gid),
             ..kept.map(preserved).unwrap_or_default()
         };
-        self.remote.client.setattr(&self.remote.cred, change).await.about(place.shown()).map(drop)
+        self.fs.client.setattr(&self.fs.cred, change).await.about(&place.path).map(drop)
     }
 
     /// The data of a regular file, several pieces at a time.
@@ -204,52 +220,36 @@ impl Upload {
         size: u64,
         open: Arc<OpenFile>,
     ) -> Result<u64> {
-        let data = ranges::local_data(&file, size).about(local.display())?;
-        let privileges = &Privileges::of_writer(&self.remote.cred);
-        futures::stream::iter(ranges::pieces(&data, PIECE).into_iter().map(Ok))
-            .try_for_each_concurrent(PIECES_AT_ONCE, |piece| {
-                let file = Arc::clone(&file);
-                let open = Arc::clone(&open);
-                async move {
-                    let mut at = piece.start;
-                    while at < piece.end {
-                        let want = usize::try_from(piece.end - at).map_or(STEP, |left| left.min(STEP));
-                        let block = read_block(&file, at, want).await.about(local.display())?;
-                        if block.is_empty() {
-                            return Err(CliError::failed(
-                                local.display(),
-                                "became shorter while it was read",
-                            ));
-                        }
+        let data = ranges::local_data(&file, size).about(bytes_of(local))?;
+        let privileges = &Privileges::of_writer(&self.fs.cred);
+        let file = &file;
+        let open = &open;
 
-                        self.remote
-                            .client
-                            .write(&open, at, &block, privileges)
-                            .await
-                            .about(local.display())?;
-                        at += block.len() as u64;
-                        self.progress.add_bytes(block.len() as u64);
-                    }
+        let read = |at, wanted| async move { read_block(file, at, wanted).await.about(bytes_of(local)) };
+        let write = |at, block: Bytes| async move {
+            self.fs.client.write(open, at, &block, privileges).await.about(bytes_of(local)).map(drop)
+        };
+        let moved = |bytes| self.control.observer.add_bytes(bytes);
+        let copy = |piece| async move {
+            let is_whole = ranges::copy_piece(piece, read, write, moved).await?;
+            if is_whole { Ok(()) } else { Err(failed(bytes_of(local), Cause::Shortened)) }
+        };
 
-                    Ok(())
-                }
-            })
-            .await?;
-
+        ranges::copy_pieces(&data, copy).await?;
         Ok(size)
     }
 
     /// Uploads a tree: one task walks and makes directories, several move files.
-    async fn tree(&self, local: &Path, place: Place) -> Result {
+    async fn tree(&self, local: &Path, place: Destination) -> Result {
         let directories = RefCell::new(Vec::new());
         let walk = |jobs| self.walk(local, place, jobs, &directories);
-        self.progress
+        self.control
             .tree(walk, |job: Job| async move { self.upload_entry(&job.local, &job.place).await })
             .await?;
         if self.options.preserve {
             // Whatever was put into a directory changed its times, and needed the right to.
             for (ino, local) in directories.into_inner() {
-                self.progress.record(self.preserve_attributes(ino, &local).await);
+                self.control.record(self.preserve_attributes(ino, &local).await);
             }
         }
         Ok(())
@@ -257,9 +257,9 @@ impl Upload {
 
     /// Gives a directory the mode and the times of the local one.
     async fn preserve_attributes(&self, ino: InodeNo, local: &Path) -> Result {
-        let meta = std::fs::metadata(local).about(local.display())?;
+        let meta = std::fs::metadata(local).about(bytes_of(local))?;
         let change = SetAttr { ino: ino.get(), ..preserved(&meta) };
-        self.remote.client.setattr(&self.remote.cred, change).await.about(local.display()).map(drop)
+        self.fs.client.setattr(&self.fs.cred, change).await.about(bytes_of(local)).map(drop)
     }
 
     /// Makes the directories of a tree, notes them in `directories`, and sends what is in them. An error
@@ -267,7 +267,7 @@ impl Upload {
     async fn walk(
         &self,
         local: &Path,
-        place: Place,
+        place: Destination,
         jobs: mpsc::Sender<Job>,
         directories: &RefCell<Vec<(InodeNo, PathBuf)>>,
     ) -> Result {
@@ -279,7 +279,7 @@ impl Upload {
                 // Nothing can be done when even the top fails.
                 Err(error) if first => return Err(error),
                 Err(error) => {
-                    self.progress.record(Err(error));
+                    self.control.record(Err(error));
                     continue;
                 }
                 Ok(listed) => listed,
@@ -288,8 +288,8 @@ impl Upload {
             first = false;
             directories.borrow_mut().push((ino, local.clone()));
             for name in names {
-                if self.progress.stop.is_stopped() {
-                    return Err(CliError::Interrupted);
+                if self.control.is_stopped() {
+                    return Err(TransferError::Interrupted);
                 }
 
                 let child = local.join(&name);
@@ -298,12 +298,12 @@ impl Upload {
                 let attr = match found {
                     Ok(attr) => attr,
                     Err(error) => {
-                        self.progress.record(Err(error));
+                        self.control.record(Err(error));
                         continue;
                     }
                 };
 
-                let place = Place { parent: ino, name: name.into_vec(), attr, path };
+                let place = Destination { parent: ino, name: name.into_vec(), attr, path };
                 if std::fs::symlink_metadata(&child).is_ok_and(|meta| meta.is_dir()) {
                     pending.push((child, place));
                 } else if jobs.send(Job { local: child, place }).await.is_err() {
@@ -316,10 +316,10 @@ impl Upload {
     }
 
     async fn lookup(&self, parent: InodeNo, name: &[u8], path: &[u8]) -> Result<Option<Attr>> {
-        match self.remote.client.lookup(&self.remote.cred, parent, name).await {
+        match self.fs.client.lookup(&self.fs.cred, parent, name).await {
             Ok(attr) => Ok(Some(attr)),
-            Err(error) if error.code == dfs_proto::error::ErrorCode::ErrorNotFound => Ok(None),
-            Err(error) => Err(error).about(format::name(path)),
+            Err(error) if error.code == ErrorCode::ErrorNotFound => Ok(None),
+            Err(error) => Err(error).about(path),
         }
     }
 
@@ -327,19 +327,19 @@ impl Upload {
     async fn ensure_directory(
         &self,
         local: &Path,
-        place: &Place,
+        place: &Destination,
     ) -> Result<(InodeNo, bool, Vec<std::ffi::OsString>)> {
-        let meta = std::fs::metadata(local).about(local.display())?;
+        let meta = std::fs::metadata(local).about(bytes_of(local))?;
         let mut names = std::fs::read_dir(local)
             .and_then(|entries| {
                 entries.map(|entry| Ok(entry?.file_name())).collect::<std::io::Result<Vec<_>>>()
             })
-            .about(local.display())?;
+            .about(bytes_of(local))?;
         names.sort();
 
         if let Some(attr) = &place.attr {
             if attr.kind() != Kind::Dir {
-                return Err(CliError::failed(place.shown(), "Not a directory"));
+                return Err(failed(&place.path, ErrorCode::ErrorNotDir));
             }
             return Ok((InodeNo(attr.ino), false, names));
         }
@@ -350,42 +350,39 @@ impl Upload {
             kind: Kind::Dir.into(),
             // Without the owner's rights nothing could be put into it.
             mode: (meta.mode() & 0o777) | 0o700,
-            umask: if self.options.preserve { 0 } else { self.remote.umask },
+            umask: if self.options.preserve { 0 } else { self.umask },
             exclusive: true,
             ..Create::default()
         };
 
-        let created = self.remote.client.create(&self.remote.cred, request).await.about(place.shown())?;
+        let created = self.fs.client.create(&self.fs.cred, request).await.about(&place.path)?;
         Ok((InodeNo(created.attr.ino), true, names))
     }
 
     /// One entry of a tree that is not a directory.
-    async fn upload_entry(&self, local: &Path, place: &Place) -> Result {
-        let meta = std::fs::symlink_metadata(local).about(local.display())?;
+    async fn upload_entry(&self, local: &Path, place: &Destination) -> Result {
+        let meta = std::fs::symlink_metadata(local).about(bytes_of(local))?;
         if meta.is_file() {
             return self.upload_file(local, place).await;
         }
 
         if !meta.is_symlink() {
-            return Err(CliError::failed(
-                local.display(),
-                "neither a file nor a directory nor a symlink; left out",
-            ));
+            return Err(failed(bytes_of(local), Cause::Special));
         }
 
         let replaced = match &place.attr {
             Some(_) if self.options.keep_existing => return Ok(()),
             Some(old) if old.kind() != Kind::Symlink => {
-                return Err(CliError::failed(place.shown(), "File exists"));
+                return Err(failed(&place.path, ErrorCode::ErrorExists));
             }
             old => old.is_some(),
         };
 
-        let client = &self.remote.client;
-        let cred = &self.remote.cred;
+        let client = &self.fs.client;
+        let cred = &self.fs.cred;
         // What replaces one is renamed over it, as a file is.
-        let name = if replaced { temporary_name(&place.name, self.env.random()) } else { place.name.clone() };
-        let target = std::fs::read_link(local).about(local.display())?;
+        let name = if replaced { temporary_name(&place.name, rand::random()) } else { place.name.clone() };
+        let target = std::fs::read_link(local).about(bytes_of(local))?;
 
         let request = Create {
             parent: place.parent.get(),
@@ -396,7 +393,7 @@ impl Upload {
             exclusive: true,
             ..Create::default()
         };
-        client.create(cred, request).await.about(place.shown())?;
+        client.create(cred, request).await.about(&place.path)?;
 
         if replaced {
             let renamed =
@@ -404,12 +401,12 @@ impl Upload {
             if renamed.is_err()
                 && let Err(error) = client.unlink(cred, place.parent, &name).await
             {
-                tracing::warn!(%error, name = %format::name(&name), "cannot remove a temporary symlink");
+                tracing::warn!(%error, name = %String::from_utf8_lossy(&name), "cannot remove a temporary symlink");
             }
-            renamed.about(place.shown())?;
+            renamed.about(&place.path)?;
         }
 
-        self.progress.file_done();
+        self.control.observer.file_done();
         Ok(())
     }
 }
@@ -427,13 +424,13 @@ fn preserved(meta: &Metadata) -> SetAttr {
 }
 
 /// One positioned read, off the runtime's threads.
-async fn read_block(file: &Arc<File>, at: u64, want: usize) -> std::io::Result<Vec<u8>> {
+async fn read_block(file: &Arc<File>, at: u64, want: usize) -> std::io::Result<Bytes> {
     let file = Arc::clone(file);
     let read = tokio::task::spawn_blocking(move || {
         let mut block = vec![0; want];
         let got = file.read_at(&mut block, at)?;
         block.truncate(got);
-        Ok(block)
+        Ok(block.into())
     });
     read.await.map_err(std::io::Error::other)?
 }

@@ -1,10 +1,18 @@
-//! Sparse file support: finds the data ranges of a file and splits them into pieces for transfer.
+//! Sparse file support: finds the data ranges of a file, and copies them in pieces.
 
-use dfs_client::{Client, ErrorCode, FsResult, OpenFile, SeekKind};
+use super::STEP;
+use crate::{Client, ErrorCode, FsResult, OpenFile, SeekKind};
+use bytes::Bytes;
+use futures::TryStreamExt;
 use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::os::fd::AsRawFd;
+
+/// How long a piece is that one worker moves from its beginning to its end: what a chunk holds by default.
+const PIECE: u64 = 64 << 20;
+/// How many pieces of one file are moved at a time.
+const PIECES_AT_ONCE: usize = 4;
 
 /// The parts of a local file that are not holes. A file system that knows no holes answers one range.
 pub fn local_data(file: &File, size: u64) -> io::Result<Vec<Range<u64>>> {
@@ -53,12 +61,51 @@ pub async fn remote_data(client: &Client, open: &OpenFile, size: u64) -> FsResul
 }
 
 /// One range over all of a file.
+#[must_use]
 pub fn whole(size: u64) -> Vec<Range<u64>> {
     (size > 0).then_some(0..size).into_iter().collect()
 }
 
+/// Has `copy` move the pieces of a file's data, several at a time.
+pub async fn copy_pieces<E, F: Future<Output = Result<(), E>>>(
+    data: &[Range<u64>],
+    copy: impl Fn(Range<u64>) -> F,
+) -> Result<(), E> {
+    let pieces = futures::stream::iter(pieces(data, PIECE).into_iter().map(Ok));
+    pieces.try_for_each_concurrent(PIECES_AT_ONCE, copy).await
+}
+
+/// Whether a piece is read faster through an open file of its own, which reads ahead for it alone.
+#[must_use]
+pub fn needs_own_readahead(piece: &Range<u64>) -> bool {
+    piece.start > 0 && piece.end - piece.start > STEP as u64
+}
+
+/// Moves one piece in steps. `read` and `write` take offsets. Returns false if the source ends before it.
+pub async fn copy_piece<E, R: Future<Output = Result<Bytes, E>>, W: Future<Output = Result<(), E>>>(
+    piece: Range<u64>,
+    read: impl Fn(u64, usize) -> R,
+    write: impl Fn(u64, Bytes) -> W,
+    moved: impl Fn(u64),
+) -> Result<bool, E> {
+    let mut at = piece.start;
+    while at < piece.end {
+        let wanted = usize::try_from(piece.end - at).map_or(STEP, |left| left.min(STEP));
+        let block = read(at, wanted).await?;
+        if block.is_empty() {
+            return Ok(false);
+        }
+
+        let length = block.len() as u64;
+        write(at, block).await?;
+        moved(length);
+        at += length;
+    }
+    Ok(true)
+}
+
 /// The ranges cut at multiples of `piece` bytes.
-pub fn pieces(ranges: &[Range<u64>], piece: u64) -> Vec<Range<u64>> {
+fn pieces(ranges: &[Range<u64>], piece: u64) -> Vec<Range<u64>> {
     let mut pieces = Vec::new();
     for range in ranges {
         let mut at = range.start;
