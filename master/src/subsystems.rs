@@ -183,7 +183,8 @@ impl Term for Subsystems {
         jobs.spawn(MembershipKeeper(Arc::clone(&self.leader)));
         jobs.spawn(LevelSurvey(Arc::clone(&self.leader)));
         jobs.spawn(HoldExpiry(Arc::clone(&self.backups)));
-        crate::backup::automatic::run::spawn_jobs(&self.backups, jobs);
+        crate::backup::automatic::run::spawn_job(&self.backups, jobs);
+        crate::space::relief::spawn_job(&self.namespace, &self.backups, jobs);
         jobs.spawn(CheckJob(Arc::clone(&self.fsck)));
         jobs.spawn(HealthLog(chunks()));
         jobs.spawn(Examiner(chunks()));

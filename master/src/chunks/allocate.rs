@@ -4,7 +4,9 @@ use super::manager::ChunkManager;
 use super::nodes::PendingReplicas;
 use super::placement::{Candidate, NoPlace, min_free_space};
 use super::space::rooms;
+use super::space::waiting::Failure;
 use super::write_quorum;
+use crate::space::relief;
 use crate::state;
 use dfs_env::defect::{self, Defect};
 use dfs_proto::limits::{ALLOC_CHUNKS_MAX, NODE_SUSPECT_MS, REPLICAS_MAX};
@@ -80,19 +82,16 @@ fn no_quorum(
 fn no_place(manager: &ChunkManager, error: NoPlace, quorum: usize, capacity: ByteLen) -> FsError {
     // Without any daemon, a write does not fail for its quorum.
     let quorum = if error == NoPlace::NoNodes { 1 } else { quorum };
-    let are_full = manager.nodes.are_full(min_free_space(capacity), quorum);
+    let needs = min_free_space(capacity);
+    let are_full = manager.nodes.are_full(needs, quorum);
     if are_full {
         if is_beyond_relief(manager, quorum) {
             return FsError::new(ErrorCode::ErrorNoSpace, NoPlace::Full.to_string());
         }
-        manager.space.note_full(manager.now(), quorum);
+        manager.waiting_writes.note_failure(quorum, Failure { at: manager.now(), needs });
     }
 
-    let may_trash_help = manager.leader.master.tree().trash_bytes > 0 && manager.space.may_trash_help(quorum);
-    let nothing_can_be_freed = !may_trash_help
-        && manager.sessions.is_reclaimed()
-        && !manager.space.is_relief_imminent(manager.now());
-    if are_full && nothing_can_be_freed && !yield_orphans(manager) {
+    if are_full && !relief::may_help(manager, quorum) {
         FsError::new(ErrorCode::ErrorNoSpace, NoPlace::Full.to_string())
     } else {
         // A client that waits in vain reports lack of space only if the daemons reported it.
@@ -108,17 +107,6 @@ fn no_place(manager: &ChunkManager, error: NoPlace, quorum: usize, capacity: Byt
 fn is_beyond_relief(manager: &ChunkManager, quorum: usize) -> bool {
     let incurable = rooms::read(manager).iter().filter(|room| room.deficit > room.used).count();
     incurable > 0 && manager.nodes.registered().saturating_sub(incurable) < quorum
-}
-
-/// Frees orphans of dormant sessions, which are the last thing to give way. False: there are none.
-fn yield_orphans(manager: &ChunkManager) -> bool {
-    let files = manager.sessions.yield_orphans();
-    if files > 0 {
-        tracing::warn!(files, "the chunk daemons are full; freeing removed files of dormant sessions");
-        manager.space.expect_relief(manager.now());
-        manager.rewrites.expedite(manager.now() + super::compact::EXPEDITE);
-    }
-    files > 0
 }
 
 /// The candidate daemons. Right after an election they are still reconnecting, so this waits for them:

@@ -7,7 +7,8 @@ use super::placement::{Placement, Spread};
 use super::repair::queue::Repairs;
 use super::rewrite::Rewrites;
 use super::scanner::ScannerHandle;
-use super::space::SpacePressure;
+use super::space::SpaceCounts;
+use super::space::waiting::WaitingWrites;
 use super::task_queue::TaskQueue;
 use super::tiers::Tiers;
 
@@ -34,6 +35,9 @@ pub trait SessionView: Send + Sync {
 
     /// Whether every session from before the election has reclaimed its state or has ended.
     fn is_reclaimed(&self) -> bool;
+
+    /// Whether any orphans are kept for dormant sessions.
+    fn has_held_orphans(&self) -> bool;
 
     /// Gives up some of the orphans that are kept for dormant sessions, and returns their number.
     fn yield_orphans(&self) -> usize;
@@ -65,8 +69,8 @@ pub struct ChunkManager {
     pub(super) report_turn: Semaphore,
     /// The buckets, and whether each can be reached.
     pub tiers: Tiers,
-    /// Whether space has run out, and whether some is about to be freed.
-    pub space: SpacePressure,
+    pub space: SpaceCounts,
+    pub waiting_writes: WaitingWrites,
     /// The chunks that are being rewritten.
     pub rewrites: Rewrites,
     pub scanner: ScannerHandle,
@@ -93,7 +97,8 @@ impl ChunkManager {
             placement: Box::new(Spread),
             report_turn: Semaphore::new(1),
             tiers: Tiers::default(),
-            space: SpacePressure::new(elected),
+            space: SpaceCounts::new(elected),
+            waiting_writes: WaitingWrites::default(),
             rewrites: Rewrites::default(),
             scanner: ScannerHandle::default(),
             tasks: TaskQueue::default(),

@@ -1,7 +1,6 @@
 //! The leader's jobs for snapshots, trash and usage counters. All their progress is in the replicated state.
 
 mod allowances;
-mod early_purge;
 pub mod mirror_status;
 mod schedule;
 mod trash_expiry;
@@ -28,7 +27,6 @@ pub fn spawn_jobs(namespace: &Arc<Namespace>, jobs: &mut JobSet) {
     jobs.spawn(upkeep::Upkeep(Arc::clone(namespace)));
     jobs.spawn(version_upkeep::VersionUpkeep(Arc::clone(namespace)));
     jobs.spawn(trash_expiry::TrashExpiry::new(Arc::clone(namespace)));
-    jobs.spawn(early_purge::EarlyPurge::new(Arc::clone(namespace)));
     jobs.spawn(allowances::Allowances::new(Arc::clone(namespace)));
     jobs.spawn(Surveyor::new(Arc::clone(&namespace.chunks)));
     jobs.spawn(schedule::Scheduler::new(Arc::clone(namespace)));
@@ -36,7 +34,7 @@ pub fn spawn_jobs(namespace: &Arc<Namespace>, jobs: &mut JobSet) {
 }
 
 /// Proposes one step, and then leaves as much time to other commands.
-async fn propose_step(namespace: &Namespace, op: tree_step::Op) -> LeaderResult {
+pub(crate) async fn propose_step(namespace: &Namespace, op: tree_step::Op) -> LeaderResult {
     let began = namespace.now();
     let answer = namespace.leader.master.system(system::Op::TreeStep(v1::TreeStep { op: Some(op) })).await?;
     if let system_answer::Body::Tree(report) = answer {

@@ -1,6 +1,5 @@
 //! Background jobs: the tasks that the leader runs for the whole of its term.
 
-use super::job_status::JobStatus;
 use super::{LeaderError, LeaderResult, NotLeading, store_failed};
 use crate::storage::cold_reads::off_workers;
 use dfs_env::Clock;
@@ -8,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-pub use super::job_status::{Progress, Total, record_error};
+pub use super::job_status::{JobStatus, Progress, Total, record_error};
 
 /// The pause after a failed pass of a periodic job.
-const BACKOFF: Duration = Duration::from_secs(10);
+pub const BACKOFF: Duration = Duration::from_secs(10);
 
 /// A job with a loop of its own. It passes each error that it survives to [`record_error`].
 pub trait BackgroundJob: Send + 'static {
@@ -85,9 +84,15 @@ impl JobSet {
     }
 
     pub fn spawn(&mut self, job: impl BackgroundJob) {
-        let status = JobStatus::new(job.name(), job.progress(), Arc::clone(&self.clock));
-        self.statuses.push(Arc::clone(&status));
+        let status = self.add_status(job.name(), job.progress());
         self.tasks.spawn(off_workers(status.scope(job.run())));
+    }
+
+    /// Adds a row to `dfs jobs`. A job that has several runs each part in the scope of its row.
+    pub fn add_status(&mut self, name: &'static str, progress: Progress) -> Arc<JobStatus> {
+        let status = JobStatus::new(name, progress, Arc::clone(&self.clock));
+        self.statuses.push(Arc::clone(&status));
+        status
     }
 }
 

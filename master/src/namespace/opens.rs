@@ -301,6 +301,11 @@ impl OpenTable {
         given_up.len().max(usize::from(self.is_relisting))
     }
 
+    /// Whether [`Self::yield_held`] has anything to give up.
+    pub(crate) fn may_yield(&self) -> bool {
+        self.held_count() > 0 || self.is_relisting
+    }
+
     /// How many orphans are held for dormant sessions.
     pub(crate) fn held_count(&self) -> usize {
         self.held.len() + self.unlisted_held

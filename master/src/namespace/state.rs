@@ -83,6 +83,10 @@ impl SessionView for SessionState {
         *self.reclaimed.borrow()
     }
 
+    fn has_held_orphans(&self) -> bool {
+        self.tables().opens.may_yield()
+    }
+
     fn yield_orphans(&self) -> usize {
         self.tables().opens.yield_held()
     }

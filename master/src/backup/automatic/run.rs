@@ -1,8 +1,6 @@
-//! The jobs of automatic backups. Space has its own, because writes cannot wait for an upload to end.
+//! The job that takes automatic backups. Another makes them give way: writes cannot wait for an upload to end.
 
-use super::give_way::{Demand, Step, Wait};
 use super::plan::{self, Reason, Situation};
-use super::pressure;
 use super::status;
 use super::sweep::Sweeper;
 use super::upload::Upload;
@@ -20,14 +18,11 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 
 /// How long a new leader waits for the daemons to attach.
-const SETTLE: Duration = Duration::from_secs(3);
-/// While nobody waits, searches of the trash are so many times their duration apart.
-const SEARCH_REST: u32 = 20;
+pub const SETTLE: Duration = Duration::from_secs(3);
 
 const STORED: Total = Total("stored_backups");
-const RELEASED: Total = Total("released_holds");
 
-/// What the two jobs and `dfs backup now` share.
+/// What the jobs and `dfs backup now` share.
 #[derive(Default)]
 pub struct AutomaticBackups {
     /// Held during a sweep or an upload. It is taken before any other lock.
@@ -43,20 +38,13 @@ struct Worker {
     failed_daemons: BTreeSet<u64>,
 }
 
-pub fn spawn_jobs(backups: &Arc<Backups>, jobs: &mut JobSet) {
+pub fn spawn_job(backups: &Arc<Backups>, jobs: &mut JobSet) {
     let elected = backups.leader.elected;
     jobs.spawn(Schedule {
         backups: Arc::clone(backups),
         failures: 0,
         rest_until: elected,
         revocations_wait_until: elected,
-    });
-    jobs.spawn(SpaceKeeper {
-        backups: Arc::clone(backups),
-        released_at: elected,
-        rest_until: elected,
-        exhausted_since: None,
-        waiting_since: None,
     });
 }
 
@@ -68,6 +56,15 @@ pub async fn take_now(backups: &Backups) -> LeaderResult<AutomaticBackupStatus> 
     let taken = worker.take(backups, None).await?;
     worker.tidy(backups).await?;
     Ok(taken)
+}
+
+/// Has the job take a new backup in place of this one.
+pub fn request_replacement(backups: &Backups, id: u64) {
+    backups.automatic.to_replace.store(id, Ordering::Relaxed);
+}
+
+pub async fn forget(backups: &Backups, id: u64) -> LeaderResult {
+    propose(backups, Op::Forget(id)).await
 }
 
 async fn propose(backups: &Backups, op: Op) -> LeaderResult {
@@ -98,7 +95,7 @@ impl Worker {
             unwanted.extend(situation.row.incomplete().map(|backup| backup.id));
         }
         for id in unwanted {
-            propose(backups, Op::Forget(id)).await?;
+            forget(backups, id).await?;
         }
 
         let expired =
@@ -184,7 +181,7 @@ impl PeriodicJob for Schedule {
 
         let situation = worker.situation(backups)?;
         let Some(reason) = situation.due(to_replace) else { return Ok(()) };
-        let writes_wait = backups.chunks.space.is_exhausted(leader.now());
+        let writes_wait = backups.chunks.waiting_writes.are_waiting(leader.now());
         let is_urgent = reason == Reason::Space && writes_wait && self.failures == 0;
         let is_resting = leader.now() < self.rest_until && !is_urgent;
         let is_too_soon = reason == Reason::Revocation && leader.now() < self.revocations_wait_until;
@@ -207,91 +204,5 @@ impl PeriodicJob for Schedule {
             self.revocations_wait_until = began + plan::REVOCATION_REST;
         }
         result.map(|_| STORED.add(1))
-    }
-}
-
-/// The job that makes automatic backups give way. Times are since boot.
-struct SpaceKeeper {
-    backups: Arc<Backups>,
-    released_at: Duration,
-    rest_until: Duration,
-    /// Since when allocations have failed.
-    exhausted_since: Option<Duration>,
-    /// Since when writes have waited for a new backup.
-    waiting_since: Option<Duration>,
-}
-
-impl PeriodicJob for SpaceKeeper {
-    const NAME: &'static str = "backup-space";
-    const ACTIVITY: &'static str = "freeing the space of automatic backups";
-    const TICK: Duration = Duration::from_secs(1);
-
-    fn progress(&self) -> Progress {
-        Progress::default()
-            .reading("held_bytes", &self.backups, |backups| backups.chunks.space.reclaimable().bytes)
-            .total(RELEASED)
-    }
-
-    async fn pass(&mut self) -> LeaderResult {
-        let backups = &*self.backups;
-        let chunks = &backups.chunks;
-        let now = chunks.now();
-        let held = chunks.space.reclaimable();
-        let is_outdated = held.as_of <= self.released_at;
-        if is_outdated || now < backups.leader.elected + SETTLE {
-            return Ok(());
-        }
-
-        let is_exhausted = chunks.space.is_exhausted(now);
-        let exhausted_since = self.exhausted_since.unwrap_or(now);
-        self.exhausted_since = is_exhausted.then_some(exhausted_since);
-        let waiting_since = self.waiting_since.take().unwrap_or(now);
-        let wait = Wait {
-            total: now.saturating_sub(exhausted_since),
-            for_export: now.saturating_sub(waiting_since),
-            is_freeing: chunks.space.was_freeing_when_full(),
-        };
-
-        let newest = automatic_backups::read(&*chunks.kv())?.newest().map_or(0, |backup| backup.id);
-        let trash_waits = chunks.space.take_trash_waits();
-        let demand = if is_exhausted {
-            Demand::Writes(wait)
-        } else if trash_waits {
-            Demand::Reserve
-        } else if now >= self.rest_until {
-            Demand::Nobody
-        } else {
-            return Ok(());
-        };
-
-        let step = pressure::next_step(chunks, demand).await?;
-        self.rest_until = now + chunks.now().saturating_sub(now) * SEARCH_REST;
-        if is_exhausted && matches!(step, Step::Replace | Step::Release(_)) {
-            self.waiting_since = Some(waiting_since);
-        }
-
-        match step {
-            Step::Keep | Step::PurgeUnheldTrash | Step::PurgeOldestTrash => return Ok(()),
-            Step::Replace => {
-                backups.automatic.to_replace.store(newest, Ordering::Relaxed);
-                return Ok(());
-            }
-            Step::Forget(ids) => {
-                tracing::warn!(?ids, "the chunk daemons are nearly full; deleting older automatic backups");
-                for id in ids {
-                    propose(backups, Op::Forget(id)).await?;
-                    RELEASED.add(1);
-                }
-            }
-            Step::Release(id) => {
-                tracing::warn!(id, "the chunk daemons are full; an automatic backup loses its hold");
-                let existed = chunk_holds::release(backups, id, "the chunk daemons are full").await?;
-                RELEASED.add(existed.into());
-            }
-        }
-
-        self.released_at = chunks.now();
-        chunks.space.expect_relief(self.released_at);
-        Ok(())
     }
 }

@@ -35,7 +35,7 @@ fn live_daemons(manager: &ChunkManager) -> Vec<Daemon> {
     .collect()
 }
 
-pub(super) fn situation(manager: &ChunkManager) -> LeaderResult<Situation> {
+pub(crate) fn situation(manager: &ChunkManager) -> LeaderResult<Situation> {
     let master = &manager.leader.master;
     let kv = manager.kv();
     let cluster = master.cluster()?;

@@ -32,7 +32,7 @@ pub struct CutChunks(Mutex<Waiting>);
 impl CutChunks {
     pub fn note(&self, manager: &ChunkManager, page: &[ChunkState]) {
         let now = manager.now();
-        let writes_wait = manager.space.is_exhausted(now);
+        let writes_wait = manager.waiting_writes.are_waiting(now);
         let counts = counts_dead_bytes();
         for chunk in page {
             if plan::needs_seal(chunk, writes_wait, counts) || (counts && plan::needs_count(chunk)) {
@@ -67,7 +67,7 @@ impl PeriodicJob for DeadByteCounter {
     async fn pass(&mut self) -> LeaderResult {
         let manager = &*self.manager;
         let now = manager.now();
-        let writes_wait = manager.space.is_exhausted(now);
+        let writes_wait = manager.waiting_writes.are_waiting(now);
         let usual = if writes_wait { Duration::ZERO } else { manager.leader.master.settings.compact_after };
         let after = manager.rewrites.required_idle_time(now, usual);
 

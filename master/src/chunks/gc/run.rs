@@ -73,7 +73,7 @@ impl GarbageCollector {
             keep_deleted: master.settings.keep_deleted,
             empty_chunks: self.empty_chunks.borrow().clone(),
             urgent_chunks: manager.rewrites.urgent().ids(),
-            writes_wait: manager.space.is_exhausted(manager.now()),
+            writes_wait: manager.waiting_writes.are_waiting(manager.now()),
         };
         let nearly_due = delays.keep_deleted.saturating_sub(SPACE_WAIT);
 
@@ -111,7 +111,7 @@ impl GarbageCollector {
             }
             manager.space.raise_reclaimable(reclaimable.bytes);
             if freed_soon >= USEFUL_BYTES_MIN {
-                manager.space.expect_relief(now.1);
+                manager.space.note_freeing(now.1);
             }
 
             let due = self.grace.select_due(

@@ -79,7 +79,7 @@ impl PeriodicJob for SpaceRecovery {
         let manager = Arc::clone(&self.manager);
         let mut rooms = rooms(&manager);
         let pending_bytes = self.follow_urgent(&mut rooms)?;
-        let writes_wait = manager.space.is_exhausted(manager.now());
+        let writes_wait = manager.waiting_writes.are_waiting(manager.now());
         let is_stalled = self.stall.is_too_long(writes_wait && pending_bytes == 0, manager.now());
         if rooms.values().all(|room| room.free >= room.goal.max(manager.leader.chunk_size)) {
             self.survey = Survey::default();
@@ -100,7 +100,7 @@ impl PeriodicJob for SpaceRecovery {
         let can_free = pending_bytes + found_bytes + self.survey.uncounted_bytes >= GAIN_MIN;
         let is_delayed = !is_freed_in_time(&manager) || manager.space.reclaimable().bytes >= GAIN_MIN;
         if can_free && !is_delayed && !is_stalled && !self.is_failing {
-            manager.space.expect_relief(manager.now());
+            manager.space.note_freeing(manager.now());
         }
 
         for source in plan::select(&self.survey.sources, &rooms, writes_wait) {

@@ -1,9 +1,10 @@
-//! What allocation and the jobs that free space tell each other while the chunk daemons are full.
+//! The counts of the chunk daemons' space, and the free space that follows from them.
 
 pub mod garbage;
 pub mod ledger;
 pub mod pacing;
 pub mod rooms;
+pub mod waiting;
 
 use super::manager::ChunkManager;
 use dfs_proto::limits::{OPERATION_MS, RECORD_MAX};
@@ -11,16 +12,12 @@ use garbage::Pending;
 use ledger::{Ledger, Survey};
 use pacing::Pacing;
 use parking_lot::{Mutex, MutexGuard};
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 
 /// How long daemons may take to delete a dropped chunk and report the freed space.
 const REPORT_DELAY: Duration = Duration::from_secs(3);
-/// How long a failed allocation shows that a writer waits. Clients retry more often.
-const EXHAUSTED_FOR: Duration = Duration::from_secs(5);
 const QUICK_SCAN: Duration = Duration::from_millis(100);
 /// New garbage matters to statfs once it has one of so many free bytes.
 const NOTABLE_GARBAGE_SHARE: u64 = 100;
@@ -38,18 +35,11 @@ pub struct Reclaimable {
     pub as_of: Duration,
 }
 
-/// Times are since boot.
-pub struct SpacePressure {
-    /// Until when freed space is expected to show. A leaf lock.
-    relief_until: Mutex<Duration>,
-    trash_waits: AtomicBool,
-    /// The others are leaf locks too.
-    exhausted_until: Mutex<Duration>,
+/// What the jobs have measured. Times are since boot, and all locks are leaf locks.
+pub struct SpaceCounts {
+    /// Until when the space of deletions and compactions in progress is expected to show.
+    freeing_until: Mutex<Duration>,
     reclaimable: Mutex<Reclaimable>,
-    /// Until when allocations with each write quorum wait.
-    waiting: Mutex<BTreeMap<usize, Duration>>,
-    /// Those of these quorums for which the trash frees nothing.
-    hopeless: Mutex<Vec<usize>>,
     pacing: Mutex<Pacing>,
     /// The garbage of the previous counts, whose deletion the daemons may not have reported yet.
     recent_garbage: Mutex<Pending>,
@@ -60,16 +50,12 @@ pub struct SpacePressure {
     survey_requested_at: Mutex<Duration>,
 }
 
-impl SpacePressure {
-    /// Expects relief at first, because the idle chunks are scanned shortly after an election.
+impl SpaceCounts {
+    /// Space counts as being freed at first, because the idle chunks are scanned shortly after an election.
     pub fn new(elected: Duration) -> Self {
         Self {
-            relief_until: Mutex::new(elected + REPORT_DELAY),
-            trash_waits: AtomicBool::new(false),
-            exhausted_until: Mutex::default(),
+            freeing_until: Mutex::new(elected + REPORT_DELAY),
             reclaimable: Mutex::default(),
-            waiting: Mutex::default(),
-            hopeless: Mutex::default(),
             pacing: Mutex::default(),
             recent_garbage: Mutex::default(),
             ledger: watch::Sender::new(None),
@@ -79,17 +65,13 @@ impl SpacePressure {
     }
 
     /// Records that space is being freed now.
-    pub fn expect_relief(&self, now: Duration) {
-        *self.relief_until.lock() = now + REPORT_DELAY;
+    pub fn note_freeing(&self, now: Duration) {
+        *self.freeing_until.lock() = now + REPORT_DELAY;
     }
 
-    /// Whether a client that finds the cluster full should wait. Automatic backups give way on demand.
-    pub fn is_relief_imminent(&self, now: Duration) -> bool {
-        self.reclaimable().bytes >= USEFUL_BYTES_MIN || self.is_freeing(now)
-    }
-
-    pub fn is_freeing(&self, now: Duration) -> bool {
-        now < *self.relief_until.lock()
+    /// Whether freed space was still to show at that time.
+    pub fn is_freeing(&self, at: Duration) -> bool {
+        at < *self.freeing_until.lock()
     }
 
     pub fn reclaimable(&self) -> Reclaimable {
@@ -104,47 +86,6 @@ impl SpacePressure {
     pub fn raise_reclaimable(&self, bytes: u64) {
         let mut reclaimable = self.reclaimable.lock();
         reclaimable.bytes = reclaimable.bytes.max(bytes);
-    }
-
-    /// Whether freed space was still to show when the last allocation failed.
-    pub fn was_freeing_when_full(&self) -> bool {
-        let failed_at = self.exhausted_until.lock().saturating_sub(EXHAUSTED_FOR);
-        failed_at < *self.relief_until.lock()
-    }
-
-    /// Records that the trash must free space, but automatic backups go first.
-    pub fn note_trash_waits(&self) {
-        self.trash_waits.store(true, Ordering::Relaxed);
-    }
-
-    /// Whether that has happened since the last call.
-    pub fn take_trash_waits(&self) -> bool {
-        self.trash_waits.swap(false, Ordering::Relaxed)
-    }
-
-    /// Whether an allocation has just failed.
-    pub fn is_exhausted(&self, now: Duration) -> bool {
-        now < *self.exhausted_until.lock()
-    }
-
-    /// Records that an allocation has found fewer than `quorum` daemons with space.
-    pub fn note_full(&self, now: Duration, quorum: usize) {
-        *self.exhausted_until.lock() = now + EXHAUSTED_FOR;
-        self.waiting.lock().insert(quorum, now + EXHAUSTED_FOR);
-    }
-
-    /// The quorums of the allocations that have just failed.
-    pub fn waiting_quorums(&self, now: Duration) -> Vec<usize> {
-        self.waiting.lock().iter().filter(|(_, until)| now < **until).map(|(quorum, _)| *quorum).collect()
-    }
-
-    pub fn set_hopeless(&self, quorums: Vec<usize>) {
-        *self.hopeless.lock() = quorums;
-    }
-
-    /// True until the trash has been searched in vain for such an allocation.
-    pub fn may_trash_help(&self, quorum: usize) -> bool {
-        !self.hopeless.lock().contains(&quorum)
     }
 
     pub fn pacing(&self) -> MutexGuard<'_, Pacing> {
@@ -221,33 +162,5 @@ pub fn note_live_bytes(manager: &ChunkManager, live_bytes: u64) {
     let died = ledger.live_bytes.saturating_sub(live_bytes);
     if died >= USEFUL_BYTES_MIN && died >= rooms::writable_bytes(manager, |_| 0) / NOTABLE_GARBAGE_SHARE {
         manager.scanner.request_scan();
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn held_space_makes_writers_wait_but_is_not_being_freed() {
-        let space = SpacePressure::new(Duration::ZERO);
-        space.raise_reclaimable(USEFUL_BYTES_MIN);
-        space.note_full(REPORT_DELAY, 1);
-        assert!(space.is_relief_imminent(REPORT_DELAY));
-        assert!(!space.was_freeing_when_full());
-        assert!(!space.is_freeing(REPORT_DELAY));
-        assert!(space.is_exhausted(REPORT_DELAY));
-    }
-
-    #[test]
-    fn one_hopeless_allocation_does_not_fail_those_with_another_quorum() {
-        let space = SpacePressure::new(Duration::ZERO);
-        space.note_full(Duration::ZERO, 4);
-        space.note_full(REPORT_DELAY, 2);
-        assert_eq!(space.waiting_quorums(REPORT_DELAY), [2, 4]);
-        assert_eq!(space.waiting_quorums(EXHAUSTED_FOR), [2]);
-
-        space.set_hopeless(vec![4]);
-        assert_eq!([2, 4].map(|quorum| space.may_trash_help(quorum)), [true, false]);
     }
 }

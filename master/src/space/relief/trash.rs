@@ -1,8 +1,9 @@
-//! The job that purges trash for writes: it reads their needs, takes the trash's turn among what gives way,
-//! and tells allocation when the trash cannot help.
+//! Takes the plan's steps for the trash, and finds out for which writes the trash frees nothing.
 
-use super::plan::{self, Need, Stalls};
-use crate::backup::automatic::pressure::{self, TrashTurn};
+use super::plan::{self, Demand, Space, Step};
+use super::read_space;
+use super::shortage::{Need, Stalls, shortage};
+use crate::backup::automatic::status;
 use crate::chunks::compact::EXPEDITE;
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::space::garbage::{self, Pending};
@@ -10,7 +11,7 @@ use crate::chunks::space::rooms::{self, ByDaemon};
 use crate::chunks::{space, write_quorum};
 use crate::history::propose_step;
 use crate::leader::LeaderResult;
-use crate::leader::job::{PeriodicJob, Progress, Total};
+use crate::leader::job::{Progress, Total};
 use crate::namespace::state::Namespace;
 use crate::space::report;
 use crate::space::search::{self, Found, Rank, Shortage};
@@ -29,13 +30,23 @@ const COMPACTION_PATIENCE: Duration = Duration::from_secs(15);
 /// Useless entries are skipped for so many times as long as it took to read them.
 const SKIP_FACTOR: u32 = 20;
 
+/// What the trash does for a need.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    /// The need is met, or will be.
+    Met,
+    AfterBackups,
+    Hopeless,
+}
+
 /// Times are since boot.
-pub struct EarlyPurge {
+pub struct TrashRelief {
     namespace: Arc<Namespace>,
     chunks: Arc<ChunkManager>,
     pending: Pending,
     stalls: Stalls,
-    exhausted_since: Option<Duration>,
+    /// Since when allocations have failed with the reclaim gate open.
+    full_since: Option<Duration>,
     /// For each rank: where its search begins, and until when.
     skips: BTreeMap<Rank, (u64, Duration)>,
 
@@ -45,42 +56,7 @@ pub struct EarlyPurge {
     last_trash: u64,
 }
 
-impl PeriodicJob for EarlyPurge {
-    const NAME: &'static str = "trash-space";
-    const ACTIVITY: &'static str = "purging the trash for space";
-    const TICK: Duration = Duration::from_secs(1);
-
-    fn progress(&self) -> Progress {
-        Progress::default().total(PURGED)
-    }
-
-    async fn pass(&mut self) -> LeaderResult {
-        // Until the reclaim gate opens, a purge frees nothing.
-        self.namespace.reclaimed().await?;
-
-        let now = self.chunks.now();
-        let since = self.exhausted_since.unwrap_or(now);
-        self.exhausted_since = self.chunks.space.is_exhausted(now).then_some(since);
-
-        let expected = self.expected_need(now);
-        let newest = self.chunks.leader.master.tree().last_trash;
-        let before_the_writes = std::mem::replace(&mut self.last_trash, newest);
-
-        let mut hopeless = Vec::new();
-        for quorum in self.chunks.space.waiting_quorums(now) {
-            let doublings = self.stalls.doublings(now, self.written_bytes);
-            let may_help = self.relieve(Need::Failed { quorum, doublings }, newest).await?;
-            if !may_help || !space::is_freed_in_time(&self.chunks) {
-                hopeless.push(quorum);
-            }
-        }
-        self.chunks.space.set_hopeless(hopeless);
-
-        self.relieve(expected, before_the_writes).await.map(drop)
-    }
-}
-
-impl EarlyPurge {
+impl TrashRelief {
     pub fn new(namespace: Arc<Namespace>) -> Self {
         Self {
             chunks: Arc::clone(&namespace.chunks),
@@ -88,11 +64,45 @@ impl EarlyPurge {
             namespace,
             pending: Pending::default(),
             stalls: Stalls::default(),
-            exhausted_since: None,
+            full_since: None,
             skips: BTreeMap::new(),
             written_bytes: 0,
             last_trash: 0,
         }
+    }
+
+    pub fn progress() -> Progress {
+        Progress::default().total(PURGED)
+    }
+
+    /// Returns whether the trash waits for the backups to give way.
+    pub async fn pass(&mut self) -> LeaderResult<bool> {
+        // Until the reclaim gate opens, a purge frees nothing.
+        if !self.chunks.sessions.is_reclaimed() {
+            return Ok(false);
+        }
+
+        let now = self.chunks.now();
+        let since = self.full_since.unwrap_or(now);
+        self.full_since = self.chunks.waiting_writes.are_waiting(now).then_some(since);
+        let expected = self.expected_need(now);
+        let newest = self.chunks.leader.master.tree().last_trash;
+        let before_the_writes = std::mem::replace(&mut self.last_trash, newest);
+
+        let mut hopeless = Vec::new();
+        let mut waits = false;
+        for (quorum, _) in self.chunks.waiting_writes.quorums(now) {
+            let doublings = self.stalls.doublings(now, self.written_bytes);
+            let outcome = self.relieve(Need::Failed { quorum, doublings }, newest).await?;
+            waits |= outcome == Outcome::AfterBackups;
+            if outcome == Outcome::Hopeless || !space::is_freed_in_time(&self.chunks) {
+                hopeless.push(quorum);
+            }
+        }
+        self.chunks.waiting_writes.set_beyond_trash(hopeless);
+
+        let outcome = self.relieve(expected, before_the_writes).await?;
+        Ok(waits || outcome == Outcome::AfterBackups)
     }
 
     /// How long a purge takes to free space.
@@ -118,39 +128,43 @@ impl EarlyPurge {
         }
     }
 
-    /// Purges what a need takes of the entries up to `last`. False: waiting will not meet it.
-    async fn relieve(&mut self, need: Need, last: u64) -> LeaderResult<bool> {
-        match plan::shortage(need, &rooms::read(&self.chunks), |_| 0) {
-            None => return Ok(true),
-            Some(shortage) if shortage.wants.len() < shortage.required => return Ok(false),
+    /// Purges what a need takes of the entries up to `last`.
+    async fn relieve(&mut self, need: Need, last: u64) -> LeaderResult<Outcome> {
+        match shortage(need, &rooms::read(&self.chunks), |_| 0) {
+            None => return Ok(Outcome::Met),
+            Some(shortage) if shortage.wants.len() < shortage.required => return Ok(Outcome::Hopeless),
             Some(_) => {}
         }
 
         let has_failed = matches!(need, Need::Failed { .. });
         let has_trash = self.chunks.leader.master.tree().trash_bytes > 0;
         if !has_trash && !has_failed {
-            return Ok(false);
+            return Ok(Outcome::Hopeless);
         }
 
         let is_counted = report::recount_chunks(&self.chunks).await;
         let mut pending = self.pending_bytes(is_counted);
-        let shortage = plan::shortage(need, &rooms::read(&self.chunks), |node| pending.on(node));
-        let Some(shortage) = shortage else { return Ok(true) };
+        let shortage = shortage(need, &rooms::read(&self.chunks), |node| pending.on(node));
+        let Some(shortage) = shortage else { return Ok(Outcome::Met) };
         if !has_trash {
-            return Ok(false);
+            return Ok(Outcome::Hopeless);
         }
 
         let mut found = self.search(&shortage, Rank::Unheld, last).await?;
-        match pressure::trash_turn(&self.chunks, found.bytes())? {
-            TrashTurn::Wait => return Ok(true),
-            TrashTurn::Unheld => {}
-            TrashTurn::Oldest => found = self.search(&shortage, Rank::Unprotected, last).await?,
+        let situation = status::situation(&self.chunks)?;
+        let space = Space { unheld_trash_bytes: found.bytes(), ..read_space(&self.chunks, Demand::Trash) };
+        match plan::next_step(&situation.row, situation.newest_usable(), space) {
+            Step::PurgeUnheldTrash => {}
+            Step::PurgeOldestTrash => found = self.search(&shortage, Rank::Unprotected, last).await?,
+            Step::Keep | Step::Forget(_) | Step::Replace | Step::Release(_) => {
+                return Ok(Outcome::AfterBackups);
+            }
         }
         if found.keys.is_empty() && has_failed && !self.chunks.space.is_freeing(self.chunks.now()) {
             found = self.search(&shortage, Rank::All, last).await?;
         }
         if found.keys.is_empty() {
-            return Ok(false);
+            return Ok(Outcome::Hopeless);
         }
 
         self.purge(&found).await?;
@@ -162,7 +176,7 @@ impl EarlyPurge {
         let usable = rooms::writable_bytes(&self.chunks, |_| 0) + freed / 2;
         let memory = self.lead_time() * 2;
         self.stalls.note_purge(self.chunks.now(), self.written_bytes.saturating_add(usable), memory);
-        Ok(true)
+        Ok(Outcome::Met)
     }
 
     /// What the daemons will delete without a further purge.
@@ -172,7 +186,7 @@ impl EarlyPurge {
         let ledger = self.chunks.space.ledger.borrow().clone();
 
         if let Some(ledger) = ledger.filter(|_| is_counted || is_freeing) {
-            let is_overdue = self.exhausted_since.is_some_and(|since| now > since + COMPACTION_PATIENCE);
+            let is_overdue = self.full_since.is_some_and(|since| now > since + COMPACTION_PATIENCE);
             let mut bytes = ledger.idle.clone();
             if is_freeing || !is_overdue {
                 bytes.add_all(&ledger.recoverable);
@@ -202,7 +216,7 @@ impl EarlyPurge {
         );
 
         for batch in found.keys.chunks(PURGE_MAX) {
-            self.chunks.space.expect_relief(self.chunks.now());
+            self.chunks.space.note_freeing(self.chunks.now());
             propose_step(&self.namespace, tree_step::Op::PurgeTrash(TrashKeys { keys: batch.to_vec() }))
                 .await?;
             PURGED.add(batch.len());
