@@ -1,17 +1,10 @@
-//! What several commands derive from the leader's status: states, warnings and the tables of members.
+//! What several commands show of the leader's status.
 
 use crate::format;
 use crate::output::table;
-use dfs_client::v1::{
-    MasterStatus, NodeStatus, OverviewReply, StatusReply, TierBackup, TierStatus, Timestamp,
-};
-use dfs_proto::monitor::health::is_behind;
+use dfs_client::v1::{MasterStatus, NodeStatus, OverviewReply, TierBackup, Timestamp};
+use dfs_proto::monitor::status::{is_drained, master_role, master_state};
 use dfs_proto::posix::time::skew_warning;
-
-/// Whether `dfs cluster upgrade` would raise the level now.
-pub fn is_upgrade_available(status: &StatusReply) -> bool {
-    status.level < status.max_level && status.upgrade_blockers.is_empty()
-}
 
 /// The warning about this machine's clock. The leader read its own between `asked_ms` and `answered_ms`; only
 /// the offset that this interval cannot explain counts.
@@ -20,27 +13,13 @@ pub fn own_clock_warning(leader_ms: u64, asked_ms: u64, answered_ms: u64) -> Opt
     skew_warning("this machine", nearest_ms.checked_signed_diff(leader_ms).filter(|_| leader_ms != 0)?)
 }
 
-/// How many chunks a daemon has. `None`: a new leader knows it, and has not heard from it yet.
-pub fn reported_chunks(node: &NodeStatus) -> Option<u64> {
-    (node.total_bytes > 0).then_some(node.chunks)
-}
-
 /// The masters, for people.
 pub fn master_table(masters: &[MasterStatus]) -> String {
     let rows: Vec<Vec<String>> = masters
         .iter()
         .map(|master| {
-            let role = match (master.leader, master.voter) {
-                (true, _) => "leader",
-                (false, true) => "follower",
-                (false, false) => "learner",
-            };
-            let state = match (master.silent, is_behind(master, masters)) {
-                (true, _) => "down",
-                (false, true) => "behind",
-                (false, false) => "up",
-            };
-
+            let role = master_role(master);
+            let state = master_state(master, masters);
             let log = master.matched.to_string();
             vec![master.id.to_string(), master.address.clone(), role.to_owned(), log, state.to_owned()]
         })
@@ -50,10 +29,6 @@ pub fn master_table(masters: &[MasterStatus]) -> String {
 
 /// The chunk daemons, for people.
 pub fn node_table(nodes: &[NodeStatus], overview: &OverviewReply) -> String {
-    let is_dead_and_empty = |node: &NodeStatus| {
-        node.state == "dead" && overview.drain_of(node.node).is_some_and(|drain| drain.chunks_left == 0)
-    };
-
     let rows: Vec<Vec<String>> = nodes
         .iter()
         .map(|node| {
@@ -62,15 +37,7 @@ pub fn node_table(nodes: &[NodeStatus], overview: &OverviewReply) -> String {
                 node.address.clone(),
                 node.host.clone(),
                 node.rack.clone(),
-                match (node.draining, reported_chunks(node)) {
-                    (false, _) if overview.maintenance_s(node.node).is_some() => {
-                        format!("{}, maintenance", node.state)
-                    }
-                    (false, _) => node.state.clone(),
-                    (true, Some(0)) => format!("{}, drained", node.state),
-                    (true, None) if is_dead_and_empty(node) => "dead, drained".to_owned(),
-                    (true, _) => format!("{}, draining", node.state),
-                },
+                node_state(node, overview),
                 node.chunks.to_string(),
                 format::size(node.used_bytes),
                 format::size(node.free_bytes),
@@ -81,17 +48,17 @@ pub fn node_table(nodes: &[NodeStatus], overview: &OverviewReply) -> String {
     table(&["NODE", "ADDRESS", "HOST", "RACK", "STATE", ">CHUNKS", ">USED", ">FREE", "SEEN"], &rows)
 }
 
-pub fn tier_error(tier: &TierStatus) -> Option<&str> {
-    [&*tier.error, &*tier.upkeep_error].into_iter().find(|error| !error.is_empty())
-}
-
-pub fn tier_state(tier: &TierStatus) -> &'static str {
-    match tier_error(tier) {
-        Some(_) if tier.error.is_empty() => "failing",
-        Some(_) => "unreachable",
-        None if tier.awaits_adoption => "not adopted",
-        None => "up",
-    }
+fn node_state(node: &NodeStatus, overview: &OverviewReply) -> String {
+    let condition = if is_drained(node, overview) {
+        ", drained"
+    } else if node.draining {
+        ", draining"
+    } else if overview.maintenance_s(node.node).is_some() {
+        ", maintenance"
+    } else {
+        ""
+    };
+    format!("{}{condition}", node.state)
 }
 
 pub fn backup_time(backup: &TierBackup) -> Option<Timestamp> {
@@ -113,7 +80,6 @@ mod tests {
     #[test]
     fn a_daemon_that_a_new_leader_has_not_heard_from_is_not_taken_for_empty() {
         let node = |total_bytes| NodeStatus { total_bytes, draining: true, ..NodeStatus::default() };
-        assert_eq!((reported_chunks(&node(0)), reported_chunks(&node(1))), (None, Some(0)));
         let table = |total_bytes| node_table(&[node(total_bytes)], &OverviewReply::default());
         assert!(table(0).contains("draining") && table(1).contains("drained"));
     }

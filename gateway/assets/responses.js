@@ -163,6 +163,7 @@
  * @typedef {object} Daemon
  * @property {string} address
  * @property {number} chunks
+ * @property {boolean} drained
  * @property {boolean} draining
  * @property {number} free
  * @property {string} host
@@ -335,7 +336,9 @@
  * @property {string} address
  * @property {number} id
  * @property {boolean} leader
+ * @property {string} role
  * @property {boolean} silent
+ * @property {string} state
  * @property {boolean} voter
  */
 

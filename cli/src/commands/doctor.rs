@@ -9,6 +9,7 @@ use dfs_client::mount_ioctl::Description;
 use dfs_client::v1::{OverviewReply, OverviewRequest, Role, StatusReply, StatusRequest};
 use dfs_proto::access::Authentication;
 use dfs_proto::monitor::health;
+use dfs_proto::monitor::status::is_upgrade_available;
 use dfs_proto::posix::time::skew_warning;
 use dfs_transport::tls::MutualTls;
 use dfs_transport::tls::known_masters::KnownMasters;
@@ -324,7 +325,7 @@ impl Report {
         for blocker in &status.upgrade_blockers {
             self.warn("versions", blocker, "upgrade or start that server");
         }
-        if cluster_status::is_upgrade_available(status) {
+        if is_upgrade_available(status) {
             self.warn(
                 "versions",
                 &format!("feature level {} is available", status.max_level),

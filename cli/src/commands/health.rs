@@ -1,10 +1,10 @@
 //! `dfs health`: the cluster's state as one line and an exit status.
 
-use crate::cluster_status::tier_error;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::{Result, format, json};
 use dfs_proto::monitor::health::{Health, overview_problems};
+use dfs_proto::monitor::status::tier_error;
 use dfs_proto::v1::{OverviewReply, OverviewRequest};
 
 /// A tier often fails for a cause that no count shows, such as a wrong clock.

@@ -1,6 +1,6 @@
 //! `dfs status`: queries the leader for the cluster's state and formats it.
 
-use crate::cluster_status::{is_upgrade_available, master_table, node_table, own_clock_warning};
+use crate::cluster_status::{master_table, node_table, own_clock_warning};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::output::table;
@@ -11,6 +11,7 @@ use dfs_client::v1::{
 };
 use dfs_proto::FeatureLevel;
 use dfs_proto::access::Authentication;
+use dfs_proto::monitor::status::is_upgrade_available;
 
 /// The minimum number of sampled reads for which the cache hit rate is shown.
 const CACHE_SHOWN: u64 = 20;

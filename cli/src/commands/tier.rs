@@ -6,6 +6,7 @@ use crate::error::{CliError, print_error};
 use crate::output::table;
 use crate::{Result, arguments, cluster_status, format, json};
 use dfs_env::bucket::BucketOptions;
+use dfs_proto::monitor::status::tier_error;
 use dfs_proto::storage::check_tier_name;
 use dfs_proto::units::parse_bytes;
 use dfs_proto::v1::tier_command::Action;
@@ -177,7 +178,7 @@ async fn await_backup(context: &Context, name: &str, earlier: u64) -> Result<u64
 
             if newer.is_some() {
                 Ok(true)
-            } else if let Some(cause) = cluster_status::tier_error(tier) {
+            } else if let Some(cause) = tier_error(tier) {
                 Err(failed(cause))
             } else if tier.awaits_adoption {
                 Err(failed("a copy of this cluster uses it: see `dfs tier adopt`"))

@@ -2,9 +2,10 @@
 
 use super::storage::{BackupHold, Conversion, Form, Tier, tiers};
 use super::values::{Time, if_set, list};
-use crate::{cluster_status, format};
+use crate::format;
 use dfs_client::v1;
 use dfs_proto::FeatureLevel;
+use dfs_proto::monitor::status::is_upgrade_available;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -109,7 +110,7 @@ impl Status {
             state_cache: status.state_cache.unwrap_or_default().into(),
             level: FeatureLevel::of(status.level).get(),
             max_level: FeatureLevel::of(status.max_level).get(),
-            upgrade_available: cluster_status::is_upgrade_available(status),
+            upgrade_available: is_upgrade_available(status),
             upgrade_blockers: status.upgrade_blockers.clone(),
             masters: list(&status.masters),
             nodes: Node::list(&status.nodes, overview),

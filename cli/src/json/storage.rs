@@ -3,6 +3,7 @@
 use super::values::{Time, if_set, list};
 use crate::cluster_status;
 use dfs_client::v1;
+use dfs_proto::monitor::status::{tier_error, tier_state};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -160,8 +161,8 @@ impl Tier {
             url: location.to_string(),
             endpoint: location.endpoint,
             region: location.region,
-            state: cluster_status::tier_state(tier),
-            error: cluster_status::tier_error(tier).map(str::to_owned),
+            state: tier_state(tier),
+            error: tier_error(tier).map(str::to_owned),
             logical_bytes: forms().map(|usage| usage.logical_bytes).sum(),
             stored_bytes: forms().map(|usage| usage.tier_bytes).sum(),
             bytes_per_second: settings.bytes_per_second,

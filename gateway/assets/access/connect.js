@@ -133,13 +133,7 @@ export async function connect() {
     h("h1", {}, "Connect"),
     card(
       "",
-      h(
-        "div.row",
-        {},
-        h("h2", {}, "Your keys"),
-        reveal,
-        button("Replace secret", replaceSecret),
-      ),
+      h("div.row", {}, h("h2", {}, "Your keys"), reveal, button("Replace secret", replaceSecret)),
       h(
         "p.faint",
         {},

@@ -134,12 +134,12 @@ function storageForms({ forms, conversions }) {
 
 /** @param {Cluster} state */
 function members(state) {
-  const masters = state.masters.map(({ id, address, leader, voter, silent }) => [
+  const masters = state.masters.map(({ id, address, leader, role, state }) => [
     id,
     address,
-    silent
-      ? badge("bad", "down")
-      : badge(leader ? "good" : "", leader ? "leader" : voter ? "follower" : "learner"),
+    state === "down"
+      ? badge("bad", state)
+      : badge(leader ? "good" : "", state === "up" ? role : `${role}, ${state}`),
   ]);
   const clients = state.clients.map((client) => [
     client.name,

@@ -54,12 +54,12 @@ function actions(daemon) {
 }
 
 /** @param {Daemon} daemon */
-const states = ({ state, draining, chunks, maintenance }) =>
+const states = ({ state, draining, drained, maintenance }) =>
   h(
     "span.row",
     {},
     badge(TONES[state], state),
-    draining && badge("", chunks ? "draining" : "drained"),
+    draining && badge("", drained ? "drained" : "draining"),
     maintenance && badge("", `maintenance, ${duration(maintenance)}`),
   );
 

@@ -6,6 +6,7 @@ pub mod chain;
 pub mod health;
 mod names;
 mod overview;
+pub mod status;
 pub mod trends;
 
 use crate::v1::{Activity, ClusterRow, alert};

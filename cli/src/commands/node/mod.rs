@@ -4,12 +4,13 @@ mod maintenance;
 mod names;
 
 use crate::admin::KeyFile;
-use crate::cluster_status::{node_table, reported_chunks};
+use crate::cluster_status::node_table;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::{Result, arguments, format, json};
 use dfs_client::v1::change_node_request::Change;
 use dfs_client::v1::{ChangeNodeRequest, OverviewReply, OverviewRequest};
+use dfs_proto::monitor::status::reported_chunks;
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

@@ -5,6 +5,7 @@ use crate::console::request::request;
 use crate::console::user::User;
 use crate::http::{Failure, Field};
 use dfs_client::{ErrorCode, v1};
+use dfs_proto::monitor::status::tier_error;
 use hyper::StatusCode;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -74,7 +75,7 @@ struct TierBackups {
 impl From<v1::TierStatus> for TierBackups {
     fn from(tier: v1::TierStatus) -> Self {
         let adoption = tier.awaits_adoption.then(|| "it was not adopted since the restore".to_owned());
-        let error = [tier.error, tier.upkeep_error].into_iter().find(|error| !error.is_empty()).or(adoption);
+        let error = tier_error(&tier).map(str::to_owned).or(adoption);
         let newest = tier.backups.iter().map(|backup| backup.taken_ms).max();
         Self { name: tier.name, count: tier.backups.len(), newest, error: error.unwrap_or_default() }
     }

@@ -8,6 +8,7 @@ use crate::console::user::User;
 use crate::http::{Failure, Field};
 use dfs_client::{FsResult, v1};
 use dfs_proto::monitor::health::{Health, diagnose};
+use dfs_proto::monitor::status::{master_role, master_state};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -74,7 +75,7 @@ impl Cluster {
             under_replicated: status.under_replicated,
             copying: repair.copying,
             repair_rate: repair.bytes_per_second,
-            masters: status.masters.into_iter().map(Master::from).collect(),
+            masters: status.masters.iter().map(|master| Master::new(master, &status.masters)).collect(),
             nodes: status.nodes.into_iter().map(|node| Daemon::new(node, &overview)).collect(),
             forms: storage.forms.into_iter().map(StorageForm::from).collect(),
             conversions: vec![
@@ -101,11 +102,24 @@ struct Master {
     leader: bool,
     voter: bool,
     silent: bool,
+    /// `leader`, `follower` or `learner`.
+    role: &'static str,
+    /// `up`, `behind` or `down`.
+    state: &'static str,
 }
 
-impl From<v1::MasterStatus> for Master {
-    fn from(v1::MasterStatus { id, address, leader, voter, silent, .. }: v1::MasterStatus) -> Self {
-        Self { id, address, leader, voter, silent }
+impl Master {
+    fn new(master: &v1::MasterStatus, all: &[v1::MasterStatus]) -> Self {
+        let v1::MasterStatus { id, address, leader, voter, silent, .. } = master.clone();
+        Self {
+            id,
+            address,
+            leader,
+            voter,
+            silent,
+            role: master_role(master),
+            state: master_state(master, all),
+        }
     }
 }
 
@@ -246,6 +260,16 @@ mod tests {
         assert_eq!(cluster.client_count, CLIENTS_SHOWN + 1);
         assert_eq!(cluster.clients.len(), CLIENTS_SHOWN);
         assert!(matches!(cluster.alerts[..], [Alert { id: 2, .. }]));
+    }
+
+    #[test]
+    fn a_daemon_that_has_not_reported_is_not_shown_as_drained() {
+        let node = |total_bytes| v1::NodeStatus { total_bytes, draining: true, ..Default::default() };
+        let mut overview = v1::OverviewReply::default();
+        overview.status = Some(v1::StatusReply { nodes: vec![node(0), node(1)], ..Default::default() });
+
+        let shown = serde_json::to_value(Cluster::new(overview, Ok(Vec::new()))).unwrap();
+        assert_eq!([0, 1].map(|index| shown["nodes"][index]["drained"].as_bool()), [Some(false), Some(true)]);
     }
 
     #[test]

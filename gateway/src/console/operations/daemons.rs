@@ -7,6 +7,7 @@ use crate::http::{Failure, Field};
 use dfs_client::v1;
 use dfs_client::v1::change_node_request::Change;
 use dfs_proto::limits::MAINTENANCE_MAX_S;
+use dfs_proto::monitor::status::is_drained;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -20,6 +21,8 @@ pub struct Daemon {
     /// `up`, `suspect` or `dead`.
     state: String,
     draining: bool,
+    /// Its drain is known to be complete.
+    drained: bool,
     /// The seconds that are left of its maintenance.
     maintenance: Option<u64>,
     chunks: u64,
@@ -29,12 +32,14 @@ pub struct Daemon {
 
 impl Daemon {
     pub fn new(node: v1::NodeStatus, overview: &v1::OverviewReply) -> Self {
+        let drained = is_drained(&node, overview);
         Self {
             id: format!("{:016x}", node.node),
             address: node.address,
             host: node.host,
             state: node.state,
             draining: node.draining,
+            drained,
             maintenance: overview.maintenance_s(node.node),
             chunks: node.chunks,
             used: node.used_bytes,
