@@ -13,7 +13,7 @@ use dfs_env::Env;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::{APPEND_STREAM_REQUESTS, FORWARD_IDLE_MS, FORWARD_PROGRESS_MS, FORWARD_REQUESTS};
 use dfs_proto::{FsError, FsResult, v1};
-use dfs_transport::chunk_stream::{self, Incoming, Sender};
+use dfs_transport::chunk_stream::{self, FrameSender, Incoming};
 use futures::future::FusedFuture;
 use futures::{FutureExt, TryStreamExt};
 use parking_lot::Mutex;
@@ -80,7 +80,7 @@ struct Link {
 
 /// Both directions of an established stream.
 struct Streams {
-    requests: Sender<v1::AppendRequest>,
+    requests: FrameSender,
     answers: Incoming<v1::AppendReply>,
 }
 
@@ -123,7 +123,7 @@ impl Link {
 
     async fn connect(&self) -> FsResult<Streams> {
         let connecting = async {
-            let (requests, answers) = chunk_stream::open(&self.env, &self.address)
+            let (requests, answers) = chunk_stream::open::<v1::AppendRequest>(&self.env, &self.address)
                 .await
                 .map_err(|error| FsError::new(ErrorCode::ErrorUnavailable, error.to_string()))?;
             Ok(Streams { requests, answers })

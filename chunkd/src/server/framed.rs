@@ -34,7 +34,7 @@ async fn route_by_protocol(context: Arc<Context>, accepted: io::Result<Connectio
     }
     tokio::spawn(async move {
         if let Err(error) = serve(context, connection).await {
-            tracing::debug!(%error, "a chunk stream was refused");
+            tracing::debug!(%error, "a chunk stream failed to open");
         }
     });
     None
@@ -42,20 +42,25 @@ async fn route_by_protocol(context: Arc<Context>, accepted: io::Result<Connectio
 
 async fn serve(context: Arc<Context>, connection: Connection) -> io::Result<()> {
     let (mut stream, peer) = connection.into_parts();
-    let admit = |right| RequestValidator::new(&context, &peer, right).map_err(io::Error::other);
-    match chunk_stream::read_preface(&mut stream).await? {
-        ReadRequest::PREFACE => {
-            let gate = admit(Rights::READ)?;
-            let (replies, requests) = chunk_stream::accept(stream).await?;
-            read::serve(context, gate, requests, read::Replies::Framed(replies)).await;
+    let preface = chunk_stream::read_preface(&mut stream).await?;
+    let right = match preface {
+        ReadRequest::PREFACE => Rights::READ,
+        AppendRequest::PREFACE => Rights::APPEND,
+        _ => {
+            return chunk_stream::refuse(stream, "this chunk daemon does not know that kind of stream").await;
         }
-        AppendRequest::PREFACE => {
-            let gate = admit(Rights::APPEND)?;
-            let (replies, requests) = chunk_stream::accept(stream).await?;
-            append::serve(context, gate, requests, append::Replies::Framed(replies)).await;
-        }
-        _ => return Err(io::Error::new(io::ErrorKind::InvalidData, "an unknown preface")),
-    }
+    };
+    let gate = match RequestValidator::new(&context, &peer, right) {
+        Ok(gate) => gate,
+        Err(status) => return chunk_stream::refuse(stream, status.message()).await,
+    };
 
+    if preface == ReadRequest::PREFACE {
+        let (replies, requests) = chunk_stream::accept(stream).await?;
+        read::serve(context, gate, requests, read::Replies::Framed(replies)).await;
+    } else {
+        let (replies, requests) = chunk_stream::accept(stream).await?;
+        append::serve(context, gate, requests, append::Replies::Framed(replies)).await;
+    }
     Ok(())
 }

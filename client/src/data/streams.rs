@@ -7,7 +7,7 @@ use dfs_proto::checksum::unit_checksums;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::v1::{AppendReply, AppendRequest, ReadReply, ReadRequest};
 use dfs_proto::{FsError, FsResult};
-use dfs_transport::chunk_stream::{self, Incoming, Request, Sender};
+use dfs_transport::chunk_stream::{self, FrameSender, Incoming, Request};
 use futures::TryStreamExt;
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -43,8 +43,8 @@ fn status_error(address: &str, status: &tonic::Status) -> FsError {
     unavailable(address, if message.is_empty() { status.code().description() } else { message })
 }
 
-async fn connect<T: Request>(env: &Env, address: &str) -> FsResult<(Sender<T>, Incoming<T::Reply>)> {
-    chunk_stream::open(env, address)
+async fn connect<T: Request>(env: &Env, address: &str) -> FsResult<(FrameSender, Incoming<T::Reply>)> {
+    chunk_stream::open::<T>(env, address)
         .await
         .map_err(|error| FsError::new(ErrorCode::ErrorUnavailable, error.to_string()))
 }
@@ -125,7 +125,7 @@ type Pending = Mutex<Option<HashMap<u64, oneshot::Sender<ReadReply>>>>;
 /// A read stream to one daemon. Replies may arrive out of order.
 pub(crate) struct ReadLink {
     /// Set once it is connected. The task owns the sender, so that the connection closes with it.
-    requests: Arc<SetOnce<Weak<Sender<ReadRequest>>>>,
+    requests: Arc<SetOnce<Weak<FrameSender>>>,
     /// The waiting callers, by request id. None: the stream has ended.
     pending: Arc<Pending>,
     _task: Task,
@@ -194,7 +194,7 @@ impl ReadLink {
 async fn run_reads(
     env: &Env,
     address: &str,
-    connected: &SetOnce<Weak<Sender<ReadRequest>>>,
+    connected: &SetOnce<Weak<FrameSender>>,
     pending: &Pending,
 ) -> FsResult<()> {
     let (sender, mut replies) = connect::<ReadRequest>(env, address).await?;

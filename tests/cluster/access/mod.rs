@@ -18,7 +18,7 @@ use dfs_proto::v1::chunk_client::ChunkClient;
 use dfs_proto::v1::identities_client::IdentitiesClient;
 use dfs_proto::v1::session_client::SessionClient;
 use dfs_proto::v1::{self, ErrorCode, IdentityRow, Role, hold, mutation, query, request};
-use dfs_transport::chunk_stream::{self, Incoming, Sender};
+use dfs_transport::chunk_stream::{self, FrameSender, Incoming};
 use dfs_transport::rpc::{Tuning, connect};
 use dfs_transport::tls::authority::Authorities;
 use dfs_transport::tls::credential::PrivateKey;
@@ -217,13 +217,13 @@ impl RawSession {
 }
 
 /// A read stream to the chunk daemon, in the framing that clients use.
-struct Reads(Sender<v1::ReadRequest>, Incoming<v1::ReadReply>);
+struct Reads(FrameSender, Incoming<v1::ReadReply>);
 
 impl Reads {
     async fn open(secure: &Secure, env: &Env) -> Self {
-        let (requests, replies) =
-            chunk_stream::open(env, secure.cluster.chunkd.address()).await.expect("a stream");
-        assert!(matches!(requests, Sender::Framed(_)));
+        let (requests, replies) = chunk_stream::open::<v1::ReadRequest>(env, secure.cluster.chunkd.address())
+            .await
+            .expect("a stream");
         Self(requests, replies)
     }
 

@@ -1,6 +1,7 @@
 //! Tests of the framing, on in-memory connections.
 
 use super::*;
+use futures::{FutureExt, StreamExt};
 use std::time::Duration;
 use tokio::io::duplex;
 use tokio::time::timeout;
@@ -22,6 +23,19 @@ async fn the_bytes_of_a_frame_do_not_change() {
     assert_eq!(sent, FRAME);
     far.write_all(&[&[0xff; 8], FRAME].concat()).await.expect("write");
     assert_eq!(replies.next().await.expect("a frame").expect("valid"), reply(7, "abc"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_client_learns_the_reason() {
+    let (mut near, mut far) = duplex(64);
+    let daemon = async {
+        assert_eq!(read_preface(&mut far).await.expect("a preface"), ReadRequest::PREFACE);
+        refuse(Box::new(far), "the credential was revoked").await.expect("send");
+    };
+
+    let (offered, ()) = tokio::join!(offer(&mut near, &ReadRequest::PREFACE), daemon);
+
+    assert_eq!(offered.expect_err("refused").to_string(), "the credential was revoked");
 }
 
 #[tokio::test(start_paused = true)]
