@@ -225,7 +225,7 @@ fn main() -> ExitCode {
 async fn run_command(env: Env, config: &Config, command: Command) -> Result<String, StartError> {
     let env = offline::network(env, config)?;
     match command {
-        Command::Backup { out, keep } => commands::backup_and_keep(&env, config, &out, keep).await,
+        Command::Backup { out, keep } => commands::backup(&env, config, &out, keep).await,
         Command::Restore { file: None, from, discard_newer, backup: id, history, .. } => {
             discovery::restore(&env, config, &discovery::Search { from, id, history }, discard_newer).await
         }

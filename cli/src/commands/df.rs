@@ -85,7 +85,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         .await
 }
 
-/// None: the identity is no admin, or the leader is of an earlier release or has not counted yet.
+/// None: the identity is no admin, or the leader has not counted yet.
 async fn space_report(context: &Context) -> Result<Option<SpaceReport>> {
     let role = MutualTls::of(&context.network()?).map(|tls| tls.credential().subject.role);
     if role.is_some_and(|role| role != Role::Admin) {

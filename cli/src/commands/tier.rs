@@ -138,13 +138,8 @@ pub async fn run(context: &Context, command: Command) -> Result {
         command.connection = (connection != BucketConnection::default()).then_some(connection);
     }
 
-    let sets_connection = command.connection.is_some();
     let request = ChangeTierRequest { command: Some(command), ..Default::default() };
     let reply = context.signing_admin(&key)?.call(request).await?;
-    if sets_connection && !reply.has_set_connection {
-        let text = format!("tier {name} was stored without its addressing and CA file: upgrade dfs-master");
-        return Err(CliError::Failed(text));
-    }
     for warning in &reply.warnings {
         print_error(&format!("warning: {warning}"));
     }

@@ -59,7 +59,7 @@ impl Admin {
         self.call(v1::StatusRequest { sessions: true }).await
     }
 
-    /// [`Admin::status`], with what was added since 0.2.0, such as which sessions are dormant.
+    /// [`Admin::status`], with more, such as which sessions are dormant.
     pub async fn overview(&self) -> FsResult<v1::OverviewReply> {
         self.call(v1::OverviewRequest { sessions: true, recount_space: false }).await
     }

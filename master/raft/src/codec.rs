@@ -51,7 +51,7 @@ pub struct Envelope {
     /// Which restore or recovery began the sender's group; 0: none.
     #[prost(uint64, tag = "20")]
     pub group: u64,
-    /// The sender's cluster history; 0: it knows none, or is of release 0.2.0 or earlier.
+    /// The sender's cluster history; 0: it knows none.
     #[prost(fixed64, tag = "120")]
     pub history: u64,
     /// None from release 0.2.0 and earlier.
@@ -114,7 +114,7 @@ pub enum Body {
     Expect(ExpectRow),
     #[prost(message, tag = "16")]
     Expecting(ExpectingRow),
-    /// How far has the receiver come with a checkpoint? Release 0.2.0 and earlier refuse this.
+    /// How far has the receiver come with a checkpoint?
     #[prost(message, tag = "310")]
     AskInbox(AskInboxRow),
     #[prost(message, tag = "311")]
@@ -218,9 +218,10 @@ pub struct VotedRow {
 pub struct SnapshotRow {
     #[prost(message, optional, tag = "1")]
     pub vote: Option<VoteRow>,
+    /// Empty. Release 0.3.0 requires it.
     #[prost(message, optional, tag = "2")]
     pub meta: Option<AppliedRow>,
-    /// Where the bytes begin. None from release 0.2.0 and earlier, which send the whole file.
+    /// Where the bytes begin.
     #[prost(message, optional, tag = "310")]
     pub start: Option<PartRow>,
 }

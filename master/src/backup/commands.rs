@@ -34,20 +34,12 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 const RELEASE_RETRY: Duration = Duration::from_millis(500);
 
 /// Writes a backup of the running cluster's state to a new file, and returns a summary line. The file is
-/// either complete, verified and durable, or absent. The cluster keeps the backup's chunks for the default
-/// time.
+/// either complete, verified and durable, or absent. The cluster keeps the backup's chunks for `keep`, or for
+/// the default time.
 ///
 /// # Errors
 /// `Usage` when the file exists; `Failed` when no leader gives a whole backup or the file cannot be written.
-pub async fn backup(env: &Env, config: &Config, out: &Path) -> Result<String, StartError> {
-    backup_and_keep(env, config, out, None).await
-}
-
-/// As [`backup`]; with `keep`, the cluster keeps the backup's chunks for so long.
-///
-/// # Errors
-/// As [`backup`].
-pub async fn backup_and_keep(
+pub async fn backup(
     env: &Env,
     config: &Config,
     out: &Path,

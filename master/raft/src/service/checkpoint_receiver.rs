@@ -107,9 +107,7 @@ pub fn recover(shared: &ReplicaState) -> io::Result<()> {
 /// Drops a checkpoint that the applied state has overtaken. Blocks.
 pub fn discard_obsolete(shared: &ReplicaState) {
     let mut inbox = shared.inbox.lock();
-    // An earlier release repeats a transfer until it gets the answer, even if the file was installed.
-    let is_obsolete = |at: PartRow| at.file.index + u64::from(at.file.length == 0) <= shared.applied_index();
-    if inbox.received().is_some_and(is_obsolete) {
+    if inbox.received().is_some_and(|at| at.file.index <= shared.applied_index()) {
         inbox.discard();
     }
 }
@@ -119,7 +117,7 @@ pub fn report(shared: &ReplicaState) -> io::Result<InboxRow> {
     let inbox = shared.inbox.lock();
     let mut row = InboxRow {
         applied: shared.applied().0.map(|id| id.index),
-        received: inbox.received().filter(|at| at.file.length > 0),
+        received: inbox.received(),
         was_damaged: inbox.was_damaged,
         ..InboxRow::default()
     };

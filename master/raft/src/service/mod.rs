@@ -5,14 +5,13 @@ pub(crate) mod backpressure;
 pub(crate) mod checkpoint_receiver;
 mod dispatch;
 
-use super::codec::{self, Body, Envelope, InstalledRow, PartRow, SnapshotRow};
+use super::codec::{self, Body, Envelope, InstalledRow, SnapshotRow};
 use super::membership::reconfigure::was_removed;
 use super::membership::relocation::check_sender;
 use super::replica::ReplicaState;
 use super::transport::auth::Auth;
 use super::types::{Raft, TypeConfig};
 use super::voter::candidacy::Elections;
-use crate::storage::partial_checkpoint::TransferId;
 use crate::storage::raft_meta::{self, Vote};
 use checkpoint_receiver::next_part;
 use dfs_env::LogRateLimit;
@@ -177,15 +176,13 @@ impl v1::raft_server::Raft for RaftService {
         if let Some(refusal) = refusal_of_sender(&self.shared, &self.auth, &head).await {
             return Ok(Response::new(refusal));
         }
-        let Some(Body::Snapshot(SnapshotRow { vote, meta: Some(meta), start })) = head.body else {
+        let Some(Body::Snapshot(SnapshotRow { vote, start: Some(start), .. })) = head.body else {
             return Err(Status::invalid_argument("a checkpoint without its header"));
         };
 
         let vote = codec::vote(vote.as_ref()).map_err(refuse)?;
-        // A leader of the first release sends no heartbeats meanwhile.
+        // The transfer can delay the leader's heartbeats.
         let _receiving = (!defect::has(Defect::SilentTransfer)).then(|| self.shared.elections.installing());
-        let whole_file = TransferId { index: meta.last().map_or(0, |id| id.index), ..TransferId::default() };
-        let start = start.unwrap_or(PartRow { file: whole_file, offset: 0 });
         let stream = checkpoint_receiver::receive(self, head.call, start, first, parts).await?;
 
         // A task of its own, which a cut connection does not end.

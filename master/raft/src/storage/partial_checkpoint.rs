@@ -12,7 +12,6 @@ use std::{fs, io};
 pub struct TransferId {
     #[prost(uint64, tag = "1")]
     pub index: u64,
-    /// 0: the sender does not say, and the transfer cannot resume.
     #[prost(uint64, tag = "2")]
     pub length: u64,
     /// The master that has the file.
@@ -77,6 +76,7 @@ impl PartialCheckpoint {
         for entry in fs::read_dir(dir)? {
             let path = entry?.path();
             let Some(id) = TransferId::of_path(&path) else { continue };
+            // Release 0.3.0 may have left a file of unknown length.
             if id.length == 0 || found.is_some() {
                 fs::remove_file(path)?;
                 continue;

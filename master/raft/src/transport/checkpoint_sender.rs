@@ -90,13 +90,9 @@ async fn attempt(peer: &Peer, vote: Vote, needed: u64) -> io::Result<Vote> {
 
 /// Asks the follower for its progress, and records it. From its first answer on, the log is kept for it.
 async fn ask(peer: &Peer) -> io::Result<InboxRow> {
-    let inbox = match peer.call_on(ConnectionKind::Checkpoint, Body::AskInbox(AskInboxRow {}), SILENCE).await
-    {
-        Ok(Body::Inbox(inbox)) => inbox,
-        Ok(_) => return Err(invalid("an unexpected answer to a query about a checkpoint")),
-        // An earlier release, which gets the whole file.
-        Err(error) if is_refusal(&error) => InboxRow::default(),
-        Err(error) => return Err(error),
+    let answer = peer.call_on(ConnectionKind::Checkpoint, Body::AskInbox(AskInboxRow {}), SILENCE).await?;
+    let Body::Inbox(inbox) = answer else {
+        return Err(invalid("an unexpected answer to a query about a checkpoint"));
     };
 
     let mut retention = peer.replica().retention.lock();
@@ -226,11 +222,8 @@ async fn send(peer: &Peer, vote: Vote, source: &Source, start: PartRow) -> io::R
         "sending a checkpoint"
     );
 
-    // A follower that can resume takes the header from the file.
-    let mut meta = AppliedRow::default();
     shared.retention.lock().receiver(peer.id()).stage = Stage::Receiving(start);
     if let Source::Local(kept) = source {
-        meta = AppliedRow::of_snapshot(&kept.0, &auth.cluster);
         shared.retention.lock().receiver(peer.id()).checkpoint = Some(Kept::clone(kept));
     }
 
@@ -238,7 +231,8 @@ async fn send(peer: &Peer, vote: Vote, source: &Source, start: PartRow) -> io::R
     let queued = transfer_time(missing.min(limits::STREAM_WINDOW.into()));
     let channel = rpc::connect_queued(&shared.env, &peer.address(), Tuning::default(), queued).await?;
     let mut client = RaftClient::new(channel);
-    let row = SnapshotRow { vote: Some((&vote).into()), meta: Some(meta), start: Some(start) };
+    let row =
+        SnapshotRow { vote: Some((&vote).into()), meta: Some(AppliedRow::default()), start: Some(start) };
     let head = auth.seal(peer.id(), shared.env.random(), Body::Snapshot(row));
 
     // The connection's pings notice a follower that dies while it installs.

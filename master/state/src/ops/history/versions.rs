@@ -114,7 +114,7 @@ pub fn set(s: &mut ApplyContext<'_>, by: &Caller<'_>, mut inode: Inode, count: u
 pub fn closed(s: &mut ApplyContext<'_>, mut file: Inode, before_restore: bool) -> OpResult<TreeReport> {
     let is_same = if before_restore { has_same_content } else { is_unchanged };
     if keep(s, &mut file, is_same, None)? == Outcome::NoRoom {
-        // No error: a mount of release 0.2.0 would fail the close with it.
+        // No error: the close itself has succeeded.
         return Ok(TreeReport { exclusive_bytes: file.attr.size.max(1), ..TreeReport::default() });
     }
 
