@@ -1,6 +1,6 @@
 //! Deferred recalls: a recall waits for a lease's first use, for its time slice and for its pins.
 
-use super::pin::PIN_WAIT;
+use super::pin::{LONG_PIN_WAIT, PIN_WAIT};
 use super::time_slice::{self, TimeSlice};
 use super::{HeldLease, Kind, Leases};
 use dfs_proto::{InodeNo, v1};
@@ -74,6 +74,7 @@ impl Leases {
         let _in_time = tokio::time::timeout(limits.length, slice).await;
 
         self.defer_while(ino, PIN_WAIT, |held| held.pins > 0).await;
+        self.defer_while(ino, LONG_PIN_WAIT, |held| held.pins > 0 && held.has_long_pins).await;
 
         let mut shard = self.shard(ino);
         let held = shard.peek_mut(&ino)?;

@@ -112,6 +112,7 @@ struct HeldLease {
     reserved: bool,
     /// How many [`LeasePin`]s defer a recall in the same way.
     pins: u16,
+    has_long_pins: bool,
     deferred_recall: Option<Option<Kind>>,
     /// Set for a lease that a caller waited for. It defers a recall as `reserved` does.
     slice: Option<TimeSlice>,
@@ -140,6 +141,7 @@ impl HeldLease {
             version: 0,
             reserved: false,
             pins: 0,
+            has_long_pins: false,
             deferred_recall: None,
             slice: None,
             resized: 0,
@@ -476,6 +478,14 @@ impl Leases {
         let held = shard.get_mut(&ino).filter(|_| self.lost_at(ino).is_none())?;
         held.has_kernel_writes = true;
         Some(act())
+    }
+
+    /// Runs `act` if the lease of `term` is being returned. The same rules apply as for [`Leases::keeping`].
+    pub(crate) fn returning<T>(&self, ino: InodeNo, term: LeaseTerm, act: impl FnOnce() -> T) -> Option<T> {
+        let shard = self.shard(ino);
+        let is_returning =
+            shard.peek(&ino).is_some_and(|held| held.term == term && held.returning_to.is_some());
+        (is_returning && self.lost_at(ino).is_none()).then(act)
     }
 
     /// Picks about `count` leases to return because the master is short of memory, the least recently used

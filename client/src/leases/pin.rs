@@ -7,6 +7,8 @@ use std::time::Duration;
 
 /// The longest that a recall waits for pins.
 pub(super) const PIN_WAIT: Duration = Duration::from_millis(500);
+/// The same after [`Leases::lengthen_pins`]. The leader revokes a lease after twice that time.
+pub(super) const LONG_PIN_WAIT: Duration = Duration::from_secs(10);
 
 /// Defers the recall of a lease until it is dropped, for at most half a second. The lease can still expire.
 #[must_use]
@@ -33,5 +35,12 @@ impl Leases {
         let held = shard.peek_mut(&ino).filter(|held| held.returning_to != Some(None))?;
         held.pins = held.pins.checked_add(1)?;
         Some(LeasePin { leases: Arc::clone(self), ino, term: held.term })
+    }
+
+    /// The steps that pin this lease include a commit, for which its return would have to wait anyway.
+    pub(crate) fn lengthen_pins(&self, ino: InodeNo) {
+        if let Some(held) = self.shard(ino).peek_mut(&ino) {
+            held.has_long_pins = true;
+        }
     }
 }

@@ -213,6 +213,12 @@ impl ClientState {
             }
         }
 
+        if held == Kind::Write
+            && let Some(term) = term
+        {
+            Box::pin(self.release_checksum(ino, term)).await;
+        }
+
         let flushes = if held == Kind::Write { FLUSHES } else { 1 };
         for round in 1.. {
             match held {

@@ -1,6 +1,7 @@
 //! Open file table: one [`OpenFile`] for each open, one [`FileState`] for each open inode.
 
 use super::HandleErrors;
+use super::ops::file::WalIndex;
 use crate::data::read::ReadState;
 use crate::session::{Fence, Fences};
 use bytes::Bytes;
@@ -143,6 +144,7 @@ pub(super) struct FileState {
     pub keeps_versions: AtomicBool,
     /// It was written since its last version was kept.
     pub modified: AtomicBool,
+    pub wal_index: WalIndex,
 }
 
 impl FileState {
@@ -215,6 +217,7 @@ impl OpenFiles {
                 exempt_from: AtomicU64::new(0),
                 keeps_versions: AtomicBool::new(false),
                 modified: AtomicBool::new(false),
+                wal_index: WalIndex::default(),
             };
             (Arc::new(state), 0)
         });

@@ -318,6 +318,14 @@ impl Session {
         }
     }
 
+    /// The locked database whose `-shm` a file is, and its `-wal`. SQLite opens those first.
+    pub(crate) fn files_of_index(&self, ino: InodeNo) -> Option<[InodeNo; 2]> {
+        let state = self.shared.state();
+        let mut attached = state.fencing.journals.iter();
+        let (database, journals) = attached.find(|(_, journals)| journals.get("-shm") == Some(&ino))?;
+        Some([InodeNo(*database), *journals.get("-wal")?])
+    }
+
     /// From now on a journal is fenced together with its database.
     pub(crate) fn attach_journal(&self, database: InodeNo, suffix: &str, journal: InodeNo) {
         let journal =

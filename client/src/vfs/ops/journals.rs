@@ -77,7 +77,8 @@ impl Client {
 
         let key = (dir, stem.to_vec());
         let known = inner.databases.by_name().get(&key).copied();
-        let database = match known.filter(is_locked) {
+        // Connections in WAL mode keep their locks, also on a database that has been replaced.
+        let database = match known.filter(|known| suffix == "-journal" && is_locked(known)) {
             Some(database) => database,
             None => match self.lookup(cred, dir, stem).await {
                 Ok(attr) => InodeNo(attr.ino),

@@ -65,7 +65,7 @@ impl FileCache {
                 if attempt > 0 { Some(self.wait_for_writes(open, &mut lease).await) } else { None };
             self.requests.restart_read(ino, id);
             let writes_before = open.buffered.load(SeqCst);
-            let read = self.client.read(file, range.start, length).await;
+            let read = self.client.read_pages(file, range.start, length).await;
             let gate = match early_gate {
                 Some(gate) => gate,
                 None => self.wait_for_writes(open, &mut lease).await,

@@ -8,7 +8,9 @@ mod open_intent;
 mod read;
 mod read_cache;
 mod truncation;
+mod wal_index;
 mod write;
 
 pub(in crate::vfs) use open_intent::OpenIntent;
 pub(in crate::vfs) use truncation::Truncation;
+pub(in crate::vfs) use wal_index::WalIndex;

@@ -75,7 +75,9 @@ impl Client {
             if has_conflict && !is_last_attempt {
                 conflicts += 1;
             } else if truncations() == truncations_before {
-                return Ok(result.inspect(|bytes| transfer.read(bytes.len()))?);
+                let bytes = result?;
+                transfer.read(bytes.len());
+                return Ok(inner.with_checksum(file, offset, bytes));
             }
         }
     }

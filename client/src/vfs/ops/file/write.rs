@@ -75,7 +75,13 @@ impl Client {
         self.inner.mark_modified(ino);
         let leases = self.inner.session.leases();
         let transfer = self.inner.transfer(ino, 0);
-        let written = leases.keeping(ino, || self.inner.data.try_write(ino, offset, data))??;
+        let index = self.inner.pages_without_checksum(ino, offset, data);
+        let stored = index.as_deref().unwrap_or(data);
+
+        let written = leases.keeping(ino, || self.inner.data.try_write(ino, offset, stored))??;
+        if written.is_ok() && index.is_some() {
+            self.inner.record_header(ino, data);
+        }
         Some(written.map(|()| transfer.wrote(data.len())))
     }
 
@@ -89,8 +95,14 @@ impl Client {
         let leases = self.inner.session.leases();
         self.inner.mark_modified(ino);
         let transfer = self.inner.transfer(ino, 0);
-        let write = pin!(self.inner.write_under(ino, offset, data, Under::AnyLease(leases)));
+        let index = self.inner.pages_without_checksum(ino, offset, data);
+        let stored = index.as_deref().unwrap_or(data);
+
+        let write = pin!(self.inner.write_under(ino, offset, stored, Under::AnyLease(leases)));
         self.fence(ino).cancel_change(write).await?;
+        if index.is_some() {
+            self.inner.record_header(ino, data);
+        }
         transfer.wrote(data.len());
         Ok(())
     }
