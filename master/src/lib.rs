@@ -17,6 +17,7 @@
 //! | `history/` | scheduled snapshots and the expiry of the trash |
 //! | `monitor/` | the audit log, intrusion alerts and `dfs top` |
 //! | `backup/`, `fsck/` | backup and restore; the consistency check |
+//! | `relief/` | the job that decides what gives way when space is short |
 //! | `rpc/` | the gRPC services |
 //!
 //! `subsystems.rs` assembles the leader's parts after each election.
@@ -34,6 +35,7 @@ mod leader;
 mod monitor;
 pub mod namespace;
 mod pacer;
+mod relief;
 mod rpc;
 mod space;
 mod subsystems;

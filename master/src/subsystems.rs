@@ -184,7 +184,7 @@ impl Term for Subsystems {
         jobs.spawn(LevelSurvey(Arc::clone(&self.leader)));
         jobs.spawn(HoldExpiry(Arc::clone(&self.backups)));
         crate::backup::automatic::run::spawn_job(&self.backups, jobs);
-        crate::space::relief::spawn_job(&self.namespace, &self.backups, jobs);
+        crate::relief::spawn_job(&self.namespace, &self.backups, jobs);
         jobs.spawn(CheckJob(Arc::clone(&self.fsck)));
         jobs.spawn(HealthLog(chunks()));
         jobs.spawn(Examiner(chunks()));

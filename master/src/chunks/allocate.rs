@@ -3,10 +3,10 @@
 use super::manager::ChunkManager;
 use super::nodes::PendingReplicas;
 use super::placement::{Candidate, NoPlace, min_free_space};
+use super::space::prospects;
 use super::space::rooms;
 use super::space::waiting::Failure;
 use super::write_quorum;
-use crate::space::relief;
 use crate::state;
 use dfs_env::defect::{self, Defect};
 use dfs_proto::limits::{ALLOC_CHUNKS_MAX, NODE_SUSPECT_MS, REPLICAS_MAX};
@@ -91,7 +91,7 @@ fn no_place(manager: &ChunkManager, error: NoPlace, quorum: usize, capacity: Byt
         manager.waiting_writes.note_failure(quorum, Failure { at: manager.now(), needs });
     }
 
-    if are_full && !relief::may_help(manager, quorum) {
+    if are_full && !prospects::may_help(manager, quorum) {
         FsError::new(ErrorCode::ErrorNoSpace, NoPlace::Full.to_string())
     } else {
         // A client that waits in vain reports lack of space only if the daemons reported it.

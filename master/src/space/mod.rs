@@ -1,7 +1,6 @@
-//! What the stored bytes are used for, and what gives way when space is short. `docs/design/space.md` has the design.
+//! What the stored bytes are used for, and which trash frees space. `docs/design/space.md` has the design.
 
 mod gains;
-pub mod relief;
 pub mod report;
 pub mod search;
 pub mod survey;

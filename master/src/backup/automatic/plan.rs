@@ -132,7 +132,7 @@ impl Situation {
         chosen
     }
 
-    /// `to_replace`: see `space/relief/plan.rs`.
+    /// `to_replace`: see `relief/plan.rs`.
     pub fn due(&self, to_replace: u64) -> Option<Reason> {
         if self.every.is_zero() {
             return None;

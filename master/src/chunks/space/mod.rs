@@ -3,6 +3,7 @@
 pub mod garbage;
 pub mod ledger;
 pub mod pacing;
+pub mod prospects;
 pub mod rooms;
 pub mod waiting;
 

@@ -15,7 +15,7 @@ pub struct Failure {
     pub needs: ByteLen,
 }
 
-/// Allocation adds to it, and the job in `space/relief/` answers. Times are since boot. Its locks are leaf locks.
+/// Allocation adds to it, and the job in `relief/` answers. Times are since boot. Its locks are leaf locks.
 #[derive(Default)]
 pub struct WaitingWrites {
     /// The last one for each write quorum.

@@ -9,12 +9,13 @@ mod trash;
 use crate::backup::state::Backups;
 use crate::chunks::compact::EXPEDITE;
 use crate::chunks::manager::ChunkManager;
+use crate::chunks::space::prospects::prospects;
 use crate::chunks::space::waiting::Failure;
 use crate::leader::LeaderResult;
 use crate::leader::job::{BACKOFF, JobSet, JobStatus, PeriodicJob, Progress, report_for_retry};
 use crate::namespace::state::Namespace;
 use backups::BackupRelief;
-use plan::{Demand, Prospects, Space};
+use plan::{Demand, Space};
 use std::sync::Arc;
 use std::time::Duration;
 use trash::TrashRelief;
@@ -112,21 +113,6 @@ fn free_orphans_if_due(chunks: &ChunkManager) {
     let files = chunks.sessions.yield_orphans();
     tracing::warn!(files, "the chunk daemons are full; freeing removed files of dormant sessions");
     chunks.rewrites.expedite(now + EXPEDITE);
-}
-
-/// Whether anything may still give way to an allocation on so many daemons.
-pub fn may_help(chunks: &ChunkManager, quorum: usize) -> bool {
-    chunks.sessions.has_held_orphans() || !prospects(chunks, quorum, chunks.now()).are_exhausted()
-}
-
-fn prospects(chunks: &ChunkManager, quorum: usize, at: Duration) -> Prospects {
-    let has_trash = chunks.leader.master.tree().trash_bytes > 0;
-    Prospects {
-        may_trash_help: has_trash && !chunks.waiting_writes.is_beyond_trash(quorum),
-        awaits_reclaim: !chunks.sessions.is_reclaimed(),
-        held_bytes: chunks.space.reclaimable().bytes,
-        is_freeing: chunks.space.is_freeing(at),
-    }
 }
 
 /// Without the trash, which takes a search.

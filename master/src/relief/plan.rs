@@ -117,25 +117,6 @@ pub fn next_step(row: &AutomaticBackupsRow, usable: Option<u64>, space: Space) -
     row.complete().find(|backup| backup.is_held()).map_or(Step::Keep, |backup| end_hold(backup.id))
 }
 
-/// What may still free space for an allocation that has failed, apart from orphans.
-#[derive(Clone, Copy, Default)]
-pub struct Prospects {
-    /// The trash is not empty, and was not searched in vain.
-    pub may_trash_help: bool,
-    /// Files that were removed before the election cannot be freed until all sessions have reclaimed their opens.
-    pub awaits_reclaim: bool,
-    /// See [`Space::held_bytes`].
-    pub held_bytes: u64,
-    pub is_freeing: bool,
-}
-
-impl Prospects {
-    /// Whether it is the orphans' turn. Without any, waiting does not help.
-    pub fn are_exhausted(self) -> bool {
-        !self.may_trash_help && !self.awaits_reclaim && self.held_bytes < USEFUL_BYTES_MIN && !self.is_freeing
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -166,21 +147,6 @@ mod tests {
 
     fn with_one_backup(space: Space) -> Step {
         next_step(&row(1, 1), Some(1), space)
-    }
-
-    #[test]
-    fn orphans_go_only_after_all_else() {
-        let none = Prospects { held_bytes: USEFUL_BYTES_MIN - 1, ..Prospects::default() };
-        assert!(none.are_exhausted());
-
-        for some in [
-            Prospects { may_trash_help: true, ..none },
-            Prospects { awaits_reclaim: true, ..none },
-            Prospects { held_bytes: USEFUL_BYTES_MIN, ..none },
-            Prospects { is_freeing: true, ..none },
-        ] {
-            assert!(!some.are_exhausted());
-        }
     }
 
     #[test]
