@@ -130,9 +130,9 @@ def scenarios_using(name: str) -> Iterator[str]:
     path = ROOT / name
     is_helper = path.suffix == ".py" and not path.name.startswith("test_")
     for scenario, files in scenarios.FILES.items():
-        if any(path.is_relative_to(file) for file in files) or name in source_of(scenario):
-            yield scenario
-        elif is_helper and not scenarios.is_script(scenario) and path.is_relative_to(files[0].parent):
+        is_part = any(path.is_relative_to(file) for file in files)
+        is_its_helper = is_helper and not scenarios.is_script(scenario) and path.is_relative_to(files[0].parent)
+        if is_part or is_its_helper or name in source_of(scenario):
             yield scenario
 
 

@@ -2,8 +2,6 @@
 
 import os
 
-import pytest
-
 from harness.basics import MIB, run
 from harness.calls import sync, write_synced
 from harness.forms import digest
