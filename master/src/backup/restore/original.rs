@@ -38,7 +38,7 @@ impl Original {
     pub async fn check(&self, env: &Env, config: &Config) -> Result<(), StartError> {
         let addresses = self.masters.iter().chain(config.peers.values()).cloned().collect();
         let is_original = |status: &StatusReply| {
-            // A leader that still runs release 0.1.0 reports no history, and must not be mistaken for a stranger.
+            // A leader that reports no history may be the original.
             status.cluster_id == config.key.cluster_id()
                 && (status.history.is_empty() || Some(&status.history) == self.history.as_ref())
         };

@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub const PIECE_BYTES: usize = 4 << 10;
 
 /// No key of the state begins with this byte.
-const PIECES: u8 = u8::MAX;
+pub const PIECES: u8 = u8::MAX;
 
 /// Receives a row for sled, or its removal.
 pub type Sink<'s> = dyn FnMut(&[u8], Option<&[u8]>) -> sled::Result<()> + 's;
@@ -44,11 +44,6 @@ fn pieces_from(key: &[u8], first: u32) -> RangeInclusive<Vec<u8>> {
 /// Lowers the end of a range, so that it contains no pieces.
 pub fn below_pieces(end: &[u8]) -> &[u8] {
     end.min(&[PIECES][..])
-}
-
-/// Whether any row is stored in pieces.
-pub fn exist(db: &sled::Db) -> sled::Result<bool> {
-    Ok(db.get_gt([PIECES])?.is_some())
 }
 
 /// The whole value of a row, from what sled has under its key.

@@ -52,7 +52,7 @@ struct StateFile {
     clean: bool,
 }
 
-/// The store may have rows in pieces (`long_rows.rs`), which releases up to 0.2.0 would misread.
+/// The store may have rows in pieces (`long_rows.rs`).
 const FORMAT: u32 = 2;
 /// It has none.
 const FORMAT_WITHOUT_PIECES: u32 = 1;
@@ -239,7 +239,7 @@ impl SledKv {
         let store =
             Self { dir: dir.to_owned(), cache_bytes, opened: RwLock::new(None), reads: Watch::default() };
         if let Ok(generation) = usable {
-            // The replay of an earlier release's journal may store rows in pieces.
+            // The replay of the journal may store rows in pieces.
             store.mark_in_use(generation)?;
         }
 
@@ -461,16 +461,10 @@ impl SledKv {
             return Ok(());
         };
         let Opened { db, generation, .. } = opened;
-        let has_pieces = catch_panic(move || {
-            db.flush().map_err(sled_error)?;
-            long_rows::exist(&db).map_err(sled_error)
-        })
-        .inspect_err(|_| self.note_failure())?;
+        catch_panic(move || db.flush().map_err(sled_error)).inspect_err(|_| self.note_failure())?;
         sync_tree(&self.path(generation))?;
 
-        // An earlier release need not rebuild a store that it can read.
-        let format = if has_pieces { FORMAT } else { FORMAT_WITHOUT_PIECES };
-        self.write_state_file(&StateFile { format, generation, boot: boot_id(), clean: true })
+        self.write_state_file(&StateFile { format: FORMAT, generation, boot: boot_id(), clean: true })
     }
 }
 
@@ -891,10 +885,6 @@ mod tests {
         (0..length).map(|at| seed.wrapping_add((at % 251) as u8)).collect()
     }
 
-    fn stored_format(dir: &Path) -> u32 {
-        toml::from_str::<StateFile>(&fs::read_to_string(dir.join("STATE")).unwrap()).unwrap().format
-    }
-
     #[test]
     fn long_rows_need_no_files_of_their_own_and_leave_no_pieces() {
         let dir = tempfile::tempdir().unwrap();
@@ -908,7 +898,6 @@ mod tests {
         store.apply(&write_set(rows(3, 600).map(|key| (key, Some(long(3)))))).unwrap();
         store.close().unwrap();
         assert_eq!(fs::read_dir(dir.path().join("state-2/blobs")).unwrap().count(), 0);
-        assert_eq!(stored_format(dir.path()), FORMAT);
 
         let (store, usable) = SledKv::open(dir.path(), CACHE).unwrap();
         usable.unwrap();
@@ -918,9 +907,7 @@ mod tests {
 
         store.apply(&write_set(rows(1, 40).map(|key| (key, Some(vec![1]))))).unwrap();
         store.apply(&write_set(rows(2, 40).chain(rows(3, 600)).map(|key| (key, None)))).unwrap();
-        assert_eq!(stored_format(dir.path()), FORMAT, "a kill may follow any write");
-        store.close().unwrap();
-        assert_eq!(stored_format(dir.path()), FORMAT_WITHOUT_PIECES);
+        assert_eq!(store.with(|db| db.get_gt([long_rows::PIECES]).map_err(sled_error)).unwrap(), None);
     }
 
     #[test]
@@ -932,7 +919,10 @@ mod tests {
             store.with(|db| db.insert([1, key], patterned((key, length))).map_err(sled_error)).unwrap();
         }
         store.close().unwrap();
-        assert_eq!(stored_format(dir.path()), FORMAT_WITHOUT_PIECES);
+        let state = dir.path().join("STATE");
+        let closed: StateFile = toml::from_str(&fs::read_to_string(&state).unwrap()).unwrap();
+        fs::write(&state, toml::to_string(&StateFile { format: FORMAT_WITHOUT_PIECES, ..closed }).unwrap())
+            .unwrap();
 
         let (store, usable) = SledKv::open(dir.path(), CACHE).unwrap();
         usable.unwrap();
