@@ -33,6 +33,7 @@ impl Leases {
     /// Stops writes and commits under the inode's lease until [`Leases::regain`].
     pub(crate) fn mark_lost(&self, ino: InodeNo) {
         if let Some(held) = self.shard(ino).peek(&ino) {
+            self.stale_pages.lose(ino, held);
             let mut lost = self.lost();
             lost.entry(ino).or_insert(held.version);
             self.lost_count.store(lost.len(), Ordering::SeqCst);

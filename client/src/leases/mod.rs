@@ -17,6 +17,7 @@ mod deferral;
 mod loss;
 mod pin;
 mod reader_slice;
+mod stale_pages;
 mod takeover;
 mod time_slice;
 mod window;
@@ -191,6 +192,7 @@ pub struct Leases {
     lost_count: AtomicUsize,
     /// Those of `lost` whose data was written under a lock that is lost too. It is locked after `lost`.
     lost_with_lock: Mutex<HashSet<InodeNo>>,
+    stale_pages: stale_pages::StalePages,
     /// A reserved lease was used, or a pin has ended.
     used: Notify,
     write_granted: Notify,
@@ -210,6 +212,7 @@ impl Leases {
             lost: Mutex::default(),
             lost_with_lock: Mutex::default(),
             lost_count: AtomicUsize::new(0),
+            stale_pages: stale_pages::StalePages::default(),
             used: Notify::new(),
             write_granted: Notify::new(),
             window: window::Window::default(),
@@ -474,8 +477,22 @@ impl Leases {
     /// being returned, which then ends only after the commit. The lease cannot end while `act` runs. `act`
     /// must not access the lease table.
     pub fn keeping<T>(&self, ino: InodeNo, act: impl FnOnce() -> T) -> Option<T> {
+        self.keeping_checked(ino, None, act)
+    }
+
+    /// The same for pages that may be stale, and that were `checked` under a lease.
+    pub(crate) fn keeping_checked<T>(
+        &self,
+        ino: InodeNo,
+        checked: Option<LeaseTerm>,
+        act: impl FnOnce() -> T,
+    ) -> Option<T> {
         let mut shard = self.shard(ino);
         let held = shard.get_mut(&ino).filter(|_| self.lost_at(ino).is_none())?;
+        if checked != Some(held.term) && self.stale_pages.need_check(ino, held.term) {
+            return None;
+        }
+
         held.has_kernel_writes = true;
         Some(act())
     }
@@ -643,7 +660,12 @@ impl Leases {
         let mut held = Vec::new();
         for shard in &self.shards {
             let mut shard = shard.lock();
-            held.extend(shard.iter().map(|(ino, lease)| (*ino, lease.kind)));
+            for (ino, lease) in shard.iter() {
+                held.push((*ino, lease.kind));
+                self.stale_pages.expect(*ino, lease);
+                self.stale_pages.lose(*ino, lease);
+            }
+
             let writes =
                 shard.iter().filter(|(_, lease)| lease.kind == Kind::Write || lease.has_kernel_writes);
 

@@ -45,6 +45,12 @@ impl CommitObserver {
         }
     }
 
+    fn record_own(&self, commit: &SentCommit) {
+        if let Some(client) = self.client.upgrade() {
+            client.record_own_commit(commit);
+        }
+    }
+
     /// Has the write path send the data again if a commit that began in `session` may have failed only
     /// because it came late: its chunks may be deleted by now, and recovery decides whether the file can
     /// still be written.
@@ -88,7 +94,10 @@ impl Master for CommitObserver {
         let session = self.session.session();
         let is_leased = self.session.leases().tenure(ino).is_some();
         let sent = SentCommit::of(&commit);
+        self.record_own(&sent);
         let response = self.session.commit_buffered(cred, commit, last_for).await;
+        // The lease may have been lost meanwhile.
+        self.record_own(&sent);
 
         let is_lost = || self.session.leases().lost_at(ino).is_some();
         match &response.result {

@@ -205,12 +205,15 @@ impl ClientState {
                 // until the truncate is answered, and the answer may wait for this lease. Under a write lease
                 // the truncate waits for no other client, and the mutations in flight are commits of the
                 // pages being written back: other clients must wait for the last one. A directory has no
-                // write-back.
-                if held == Kind::Read && !is_dir && self.cache.is_changing(ino) {
+                // write-back, and no client waits for a lease that has expired.
+                if term.is_some() && held == Kind::Read && !is_dir && self.cache.is_changing(ino) {
                     tokio::spawn(forgotten);
                     break;
                 }
             }
+        }
+        if term.is_none() {
+            self.stale_pages_dropped(ino).await;
         }
 
         if held == Kind::Write

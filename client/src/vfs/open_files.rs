@@ -145,6 +145,8 @@ pub(super) struct FileState {
     /// It was written since its last version was kept.
     pub modified: AtomicBool,
     pub wal_index: WalIndex,
+    /// Cloned by each write-back of a mapping that has to wait.
+    pub write_backs: Arc<()>,
 }
 
 impl FileState {
@@ -218,6 +220,7 @@ impl OpenFiles {
                 keeps_versions: AtomicBool::new(false),
                 modified: AtomicBool::new(false),
                 wal_index: WalIndex::default(),
+                write_backs: Arc::default(),
             };
             (Arc::new(state), 0)
         });

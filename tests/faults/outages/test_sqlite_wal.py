@@ -76,3 +76,20 @@ def test_commits_survive_the_loss_of_the_index(cluster, fault):
             other(execute, name, INSERT, "other")
             found[name] = contents_of(other, name)
     assert found == {name: ["early", "first", "last", "other", 1, "ok"] for name in CASES}
+
+
+@pytest.mark.parametrize("fault", [faults.pause, faults.cut])
+def test_a_connection_goes_on_with_the_newer_index(cluster, fault):
+    cluster.start()
+    mount = cluster.mount()
+    writer, other = mount.actor(), cluster.mount().actor()
+    create_in_wal_mode(writer, "shop")
+    writers_of(other, "shop")
+    writer(execute, "shop", INSERT, "last")
+
+    with fault(mount):
+        mount.wait_expired()
+        other(execute, "shop", INSERT, "other")
+        writer.begin(execute, "shop", INSERT, "returned")
+    writer.result()
+    assert contents_of(other, "shop") == ["early", "first", "last", "other", "returned", 1, "ok"]

@@ -15,8 +15,8 @@ pub(in crate::vfs) struct Baselines(Mutex<HashMap<InodeNo, Baseline>>);
 
 /// What the table needs to know of a commit once it is answered.
 pub(in crate::vfs) struct SentCommit {
-    ino: InodeNo,
-    effect: UncertainCommit,
+    pub(super) ino: InodeNo,
+    pub(super) effect: UncertainCommit,
     prepares: bool,
     confirms: bool,
 }

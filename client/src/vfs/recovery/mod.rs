@@ -10,7 +10,8 @@
 //! Recovery runs inside the file's next commit. So no other commit of the file is in flight, and a client
 //! that cannot reach the chunk daemons takes no lease from others. `plan.rs` decides.
 //!
-//! `journaling.rs` and `replay/` do the same for changes that have outlived their process.
+//! `journaling.rs` and `replay/` do the same for changes that have outlived their process, and `stale_pages.rs`
+//! for the kernel's pages.
 
 mod baselines;
 mod journaling;
@@ -20,6 +21,7 @@ mod replay;
 mod revocation;
 mod root_space;
 mod save;
+mod stale_pages;
 
 pub(super) use baselines::{Baselines, SentCommit};
 
@@ -35,6 +37,7 @@ use dfs_proto::limits::{FILE_SIZE_MAX, LAYOUT_SLICES_MAX};
 use dfs_proto::v1::{self, Attr, ErrorCode, LeaseKind, Slice, answer, hold, query, request};
 use dfs_proto::{FsError, FsResult, InodeNo};
 use plan::{Baseline, Conflict, UncertainCommit};
+use std::collections::HashMap;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -49,6 +52,8 @@ const COMPARE_WAIT: Duration = Duration::from_secs(10);
 pub(super) struct Recovery {
     client: Weak<ClientState>,
     pub baselines: Arc<Baselines>,
+    /// Locked before the lease table's list of these files.
+    stale_files: parking_lot::Mutex<HashMap<InodeNo, stale_pages::StaleFile>>,
     pub saves: save::Saves,
     paths: paths::Paths,
     env: Env,
@@ -61,6 +66,7 @@ impl Recovery {
         Self {
             client,
             baselines,
+            stale_files: parking_lot::Mutex::default(),
             saves: save::Saves::default(),
             paths: paths::Paths::default(),
             env,
@@ -94,6 +100,7 @@ impl ClientState {
     /// Records what the caches know of a file whose lease was just lost, before they learn of others'
     /// changes.
     pub(super) fn record_baseline(&self, ino: InodeNo) {
+        self.record_stale_baseline(ino);
         let Some(version) = self.session.leases().lost_at(ino) else { return };
         if self.data.dirty(ino).is_none() {
             return;
@@ -188,6 +195,9 @@ impl ClientState {
         let is_orphaned =
             was_removed && rewrite.as_ref().is_some_and(|rewrite| !rewrite.buffered.pieces.is_empty());
         let adapt = || {
+            if is_current {
+                leases.trust_pages(ino, term);
+            }
             if is_orphaned {
                 self.data.report(ino, &FsError::new(ErrorCode::ErrorIo, Conflict::Removed.to_string()));
             }

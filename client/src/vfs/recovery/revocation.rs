@@ -4,6 +4,7 @@ use crate::data::write::outage::PreparedOutcome;
 use crate::leases::LeaseTerm;
 use crate::vfs::ClientState;
 use dfs_proto::InodeNo;
+use std::sync::Weak;
 use std::time::Duration;
 
 /// How often a recall checks whether its lease is revoked, and then whether it can be returned.
@@ -22,8 +23,19 @@ impl ClientState {
     pub(in crate::vfs) async fn return_revoked(&self, ino: InodeNo, term: LeaseTerm) {
         let leases = self.session.leases();
         // Dirty pages of shared mappings must be buffered before writes stop.
-        if let Some(kernel) = self.kernel.get().filter(|_| leases.is_revoked(ino, term)) {
-            let _in_time = tokio::time::timeout(INVALIDATION_WAIT, tokio::spawn(kernel.forget(ino))).await;
+        if let Some(kernel) = self.kernel.get()
+            && leases.is_revoked(ino, term)
+            && leases.expect_stale_pages(ino)
+        {
+            let forgotten = kernel.forget(ino);
+            let client = Weak::clone(&self.recovery.client);
+            let invalidation = tokio::spawn(async move {
+                forgotten.await;
+                if let Some(client) = client.upgrade() {
+                    client.stale_pages_dropped(ino).await;
+                }
+            });
+            let _in_time = tokio::time::timeout(INVALIDATION_WAIT, invalidation).await;
         }
 
         while leases.is_revoked(ino, term) && self.session.fatal_error().is_none() {

@@ -151,6 +151,16 @@ impl ClientState {
         let _gone = self.begin_save(ino, cause).send(pieces);
     }
 
+    /// The same for data that was refused before it was buffered, and that the journal therefore lacks.
+    pub(super) fn save_unbuffered(&self, ino: InodeNo, cause: &FsError, pieces: Pieces) {
+        let Some(inner) = self.recovery.client.upgrade().filter(|_| !pieces.is_empty()) else { return };
+        let origin = self.origin_of(ino, cause);
+        self.recovery
+            .saves
+            .tasks
+            .spawn(async move { Client { inner }.save(&origin, &Content::Buffered(pieces)).await });
+    }
+
     /// Saves the data that depends on a refused operation, unless it was refused for lack of space. Call this
     /// before the caches forget the operation.
     pub(in crate::vfs) fn save_refused(&self, FailedOp { change, made, error, .. }: &FailedOp) {

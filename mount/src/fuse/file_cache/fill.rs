@@ -117,6 +117,11 @@ impl FileCache {
 
     async fn lease_for_fill(&self, open: &OpenInode, attempt: usize) -> FsResult<FillLease> {
         let ino = open.ino;
+        if open.may_be_mapped_for_writing() {
+            // A write-back does not tell old pages from new ones.
+            self.client.until_no_stale_pages(ino).await;
+        }
+
         let mut pin = None;
         if open.may_be_mapped_for_writing() && !self.client.has_write_lease(ino) {
             match Box::pin(self.client.pin_write_lease(ino)).await {

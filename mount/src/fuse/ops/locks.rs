@@ -18,6 +18,7 @@ use std::time::Duration;
 /// How often, and at which interval, a thread is polled until it sleeps in its request.
 const POLLS_MAX: u32 = 100;
 const PAUSE: Duration = Duration::from_millis(1);
+const KILL_POLL: Duration = Duration::from_millis(200);
 
 /// The system call that requested a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,6 +66,7 @@ impl Dfs {
         let only_acquires = lock.r#type() == lock::Type::Write;
         let earlier =
             if only_acquires { EarlierWrites::default() } else { self.0.writes_before(request, ino) };
+        let thread = request.pid();
         self.0.serve(request, reply, policy, move |fs, answer| async move {
             earlier.wait().await;
             let acquire = fs.take_unless_interrupted(ino, lock, kind, &answer);
@@ -73,11 +75,14 @@ impl Dfs {
                 None => acquire.await,
             };
 
-            // The lock's last holder may have extended the file, and a mapping would not ask.
+            // The lock's last holder may have changed or extended the file, and a mapping would not ask.
             if acquires
                 && taken.is_ok()
                 && let Some(open) = fs.cache.open.get(ino)
             {
+                if open.has_pages() {
+                    fs.wait_for_old_pages(ino, thread).await;
+                }
                 fs.cache.catch_up(&open).await;
             }
             fs.reply_to_setlk(ino, lock, taken, &answer).await;
@@ -116,6 +121,16 @@ impl MountState {
             // Dropping the wait cancels it at the master, even if the lock is being granted: the owner keeps
             // what it had. The reply follows the drop, so a restarted call cannot overtake the cancellation.
             () = answer.interrupted(), if lock.wait => Err(ErrorCode::ErrorInterrupted.into()),
+        }
+    }
+
+    /// Waits until the kernel has dropped the pages of a lost lease. The caller has its lock, so only a kill ends
+    /// the wait.
+    async fn wait_for_old_pages(&self, ino: InodeNo, thread: u32) {
+        while tokio::time::timeout(KILL_POLL, self.client.until_no_stale_pages(ino)).await.is_err() {
+            if procfs::is_killed(thread) {
+                return;
+            }
         }
     }
 

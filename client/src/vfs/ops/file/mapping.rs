@@ -14,6 +14,17 @@ impl Client {
         self.inner.session.leases().may_write(ino)
     }
 
+    /// Whether the kernel may still have pages of a file from a lease that has been lost.
+    #[must_use]
+    pub fn has_stale_pages(&self, ino: InodeNo) -> bool {
+        self.inner.session.leases().stale_version(ino).is_some()
+    }
+
+    /// Waits until [`crate::Kernel::forget`] has dropped those pages.
+    pub async fn until_no_stale_pages(&self, ino: InodeNo) {
+        self.inner.session.leases().until_no_stale_pages(ino).await;
+    }
+
     /// Acquires the write lease of a file that is open for writing, and defers its recall.
     ///
     /// # Errors

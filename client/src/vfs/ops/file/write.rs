@@ -7,6 +7,7 @@ use dfs_proto::posix::attr::{FLAG_APPEND, FLAG_IMMUTABLE};
 use dfs_proto::v1::{Cred, ErrorCode};
 use dfs_proto::{FsError, FsResult, InodeNo};
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 impl Client {
@@ -98,6 +99,7 @@ impl Client {
         let index = self.inner.pages_without_checksum(ino, offset, data);
         let stored = index.as_deref().unwrap_or(data);
 
+        let _counted = self.inner.files.state(ino).map(|state| Arc::clone(&state.write_backs));
         let write = pin!(self.inner.write_under(ino, offset, stored, Under::AnyLease(leases)));
         self.fence(ino).cancel_change(write).await?;
         if index.is_some() {
@@ -200,8 +202,15 @@ impl ClientState {
                 // Another client may have changed the flags before the lease arrived.
                 self.check_mutable(ino, offset).await?;
             } else {
+                self.record_stale_baseline(ino);
                 // The kernel drops a page whose write-back fails.
                 self.retry(|| self.lease_for_write(ino, under)).await?;
+                if self
+                    .retry(|| Box::pin(self.write_back_stale(ino, offset + done as u64, &data[done..])))
+                    .await?
+                {
+                    return Ok(());
+                }
             }
         }
     }

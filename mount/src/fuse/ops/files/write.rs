@@ -161,9 +161,9 @@ impl MountState {
 
         // Register the write before an invalidation can wait for its pages. Write-back under a lease waits
         // only for memory, and must be buffered before the lease ends: later it would overwrite other
-        // clients' data.
-        let has_lease = write_back && self.client.is_leased(ino);
-        let waiting = (!has_lease).then(|| self.cache.register_write(ino, id, &range));
+        // clients' data. That of stale pages is checked only until their invalidation ends.
+        let is_awaited = write_back && (self.client.is_leased(ino) || self.client.has_stale_pages(ino));
+        let waiting = (!is_awaited).then(|| self.cache.register_write(ino, id, &range));
 
         self.serve(request, reply, policy, move |fs, answer| async move {
             let term = fs.client.lease_term(ino);
