@@ -41,7 +41,10 @@ pub struct Remote {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Last {
     Follow,
+    /// Only with a trailing slash.
     Keep,
+    /// Never, because the name is to be removed or moved. With a trailing slash, a symlink is an error.
+    Remove,
 }
 
 /// The result of resolving a path.
@@ -148,7 +151,7 @@ impl Remote {
                 Err(error) => return Err(CliError::failed(shown(), reason(&error))),
             };
 
-            let follow = last == Last::Follow || directory || !remaining.is_empty();
+            let follow = last == Last::Follow || (directory && last == Last::Keep) || !remaining.is_empty();
             if let Some(link) = found.as_ref().filter(|found| found.kind() == Kind::Symlink && follow) {
                 links += 1;
                 if links > SYMLINKS_MAX {
@@ -217,13 +220,14 @@ impl Listing {
 
     /// The next entries with their attributes, sorted by name among themselves.
     pub async fn next_batch(&mut self, remote: &Remote) -> Result<Vec<DirEntry>> {
+        let shown = format::name(&self.path);
+        let dir = remote.fs().inode_by_number(self.ino).await.about(&shown)?;
+
         let mut entries = Vec::new();
         while entries.len() < BATCH_ENTRIES
             && let Some(cookie) = self.cookie.take()
         {
-            let page =
-                remote.client.read_dir(&remote.cred, self.ino, cookie, limits::DIR_PAGE_MAX, true).await;
-            let page = page.about(format::name(&self.path))?;
+            let page = dir.entries(cookie).await.about(&shown)?;
 
             // A page without entries that claims not to be the end must not become a loop without end.
             self.cookie = page.entries.last().filter(|_| !page.end).map(|last| last.cookie);

@@ -59,7 +59,7 @@ async fn move_path(
     directory: bool,
     no_clobber: bool,
 ) -> Result {
-    let from = remote.walk(source, Last::Keep).await?;
+    let from = remote.walk(source, Last::Remove).await?;
     from.existing()?;
     let Some(name) = base_name(source) else {
         return Err(CliError::failed(from.shown(), "cannot be moved"));

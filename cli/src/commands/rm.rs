@@ -57,7 +57,7 @@ async fn remove_path(
         ));
     }
 
-    let found = remote.resolve(&absolute, path, Last::Keep).await?;
+    let found = remote.resolve(&absolute, path, Last::Remove).await?;
     let Some((place, attr)) = found.and_then(|place| place.attr.map(|attr| (place, attr))) else {
         return if args.force { Ok(()) } else { Err(missing(path)) };
     };

@@ -37,6 +37,26 @@ def test_an_empty_directory_needs_no_search_permission(cluster, top):
     assert os.listdir(top / "mine/copy") == ["empty"]
 
 
+def test_a_directory_without_search_permission_is_not_listed_as_empty(cluster, top):
+    (top / "closed").mkdir()
+    (top / "closed/file").touch()
+    (top / "closed").chmod(0o444)
+
+    for command in ("ls", "tree"):
+        done = cluster.dfs(command, "/closed", check=False, **UNPRIVILEGED)
+        assert (done.returncode, "Permission denied" in done.stderr) == (1, True), done
+
+
+def test_rm_and_mv_leave_the_target_of_a_symlink_alone(cluster, top):
+    (top / "real/sub").mkdir(parents=True)
+    (top / "link").symlink_to("real")
+
+    cluster.refused(1, "Not a directory", "rm", "-r", "/link/")
+    cluster.refused(1, "Not a directory", "mv", "/link/", "/moved")
+
+    assert os.listdir(top / "link") == ["sub"]
+
+
 def test_cp_and_ln_overwrite_only_what_they_should(cluster, top, dfs):
     source = top / "source"
     data = (source / "large").read_bytes()
