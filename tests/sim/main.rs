@@ -456,7 +456,7 @@ fn the_mishaps_of_an_operator_lose_nothing() {
 #[allow(clippy::match_same_arms, reason = "each defect records its own seed")]
 fn shows(defect: Defect) -> (Scenario, &'static str, u64) {
     match defect {
-        Defect::NoGrace => (Scenario::Failovers, "no order", 13),
+        Defect::NoGrace => (Scenario::Failovers, "no order", 17),
         Defect::LateInvalidation => (Scenario::Shared, "no order", 1),
         Defect::GrantedTwice => (Scenario::Shared, "no order", 4),
         Defect::AckBeforeSync => (Scenario::World, "I1:", 50),
@@ -486,7 +486,7 @@ fn shows(defect: Defect) -> (Scenario, &'static str, u64) {
         Defect::HolesUnlisted => (Scenario::Mirrors, "I24:", 1),
         Defect::LeaderLeaseEndless => (Scenario::PausedLeaders, "I5:", 1),
         Defect::LeaderLeaseExtendsSessions => (Scenario::PausedLeaders, "I5:", 19),
-        Defect::LostLockUnfenced => (Scenario::Outages, "I18:", 1),
+        Defect::LostLockUnfenced => (Scenario::Outages, "I18:", 4),
         Defect::TimedOutDataDropped => (Scenario::Outages, "I19:", 7),
     }
 }
