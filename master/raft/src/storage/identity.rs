@@ -38,7 +38,7 @@ const ROLE: &str = "master";
 pub struct Claimed {
     /// Keeps other processes out while it lives.
     pub lock: fs::File,
-    /// See [`Identity::group`].
+    /// Which restore or recovery began its group; 0: none.
     pub group: u64,
 }
 

@@ -1,7 +1,7 @@
 //! The hit rate of the metadata cache.
 //!
 //! sled does not report it. But the kernel counts each thread's read calls, and a cache hit makes none. So
-//! one lookup in [`EVERY`] is sampled. A sample costs about 10 µs, a thousandth of a busy master's work.
+//! one lookup in `EVERY` is sampled. A sample costs about 10 µs, a thousandth of a busy master's work.
 
 use std::fs::File;
 use std::io::Read;
