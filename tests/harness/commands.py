@@ -22,10 +22,10 @@ class Commands:
     def json(self, *arguments, **more):
         return json.loads(self.dfs("--json", *arguments, **more).stdout)
 
-    def refused(self, status, text, *arguments, **more):
+    def refused(self, status, text, *arguments, programs=None, **more):
         """dfs must exit with the status, and print one line of errors that contains the text."""
         more.setdefault("env", self.environment)
-        return refused(status, re.escape(text), f"{self.programs}/dfs", *arguments, **more)
+        return refused(status, re.escape(text), f"{programs or self.programs}/dfs", *arguments, **more)
 
     def status(self):
         return self.json("status")
