@@ -195,3 +195,14 @@ def test_only_files_that_do_not_change_are_read_from_the_kernels_pages(cluster):
 
     cached = ["libreal.so.1", "immutable", ".snapshots/now/program"]
     assert [name for name in [*cached, "program", "libtext.so"] if is_cached(top / name)] == cached
+
+
+def test_a_read_ends_at_the_end_of_a_file_that_was_truncated_and_has_grown_again(paths):
+    """No read reaches the size that the reader's kernel has, so only a short fill can show it the end."""
+    rng = random.Random(1)
+    with open(paths[0], "a+b", buffering=0) as writer, open(paths[1], "r+b", buffering=0) as reader:
+        for turn in range(size(2000, 400)):
+            os.pwrite(reader.fileno(), b"x", 16 * PAGE)
+            writer.truncate(1)
+            length = 1 + writer.write(bytes(rng.randrange(6 * PAGE)))
+            assert len(os.pread(reader.fileno(), length + PAGE, 0)) == length, turn

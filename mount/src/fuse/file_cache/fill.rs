@@ -167,9 +167,17 @@ impl FileCache {
         if may_lower && attr.size < end && self.must_lower_for_fill(open, attr.size) {
             Box::pin(self.store(open)).await;
         }
-        if self.is_size_stale(open.ino) {
+        if attr.size < end && self.relies_on_short_fill(open, attr.size) {
+            self.follow(open);
+        } else if self.is_size_stale(open.ino) {
             Box::pin(self.raise_size(open, &attr)).await;
         }
+    }
+
+    /// Whether only a short fill may keep a cached read from running past the end. The kernel ignores that end
+    /// if a notification overlaps the fill, even one that leaves its size alone.
+    pub(super) fn relies_on_short_fill(&self, open: &OpenInode, size: u64) -> bool {
+        open.has_cached_descriptors() && self.must_lower_size(open, size)
     }
 
     /// Whether a short fill of a file of this size must wait for a helper to lower the kernel's size.
@@ -205,16 +213,20 @@ impl FileCache {
 
         let is_padded =
             self.client.leased_size(open.ino).is_some_and(|size| self.must_lower_size(open, size));
+        let term = self.client.lease_term(open.ino);
         // Each invalidation restarts the file's fills, so one serves them all.
-        if is_padded && !open.is_padding_expiring.swap(true, SeqCst) {
+        if is_padded && std::mem::replace(&mut *open.padded_in.lock(), term) != term {
             let cache = Arc::clone(self);
             let open = Arc::clone(open);
             self.runtime.spawn(async move {
                 tokio::time::sleep(APPLY_WAIT).await;
-                open.is_padding_expiring.store(false, SeqCst);
+                open.padded_in.lock().take_if(|padded_in| Some(*padded_in) == term);
 
-                // A recall drops the pages too, and this invalidation could hide the next truncation.
+                // A recall drops the pages too. After it, this invalidation could hide the next truncation.
                 let _pin = cache.client.pin_lease(open.ino);
+                if !cache.lease_lasts(open.ino, term) {
+                    return;
+                }
                 if let Some(size) = cache.client.leased_size(open.ino) {
                     cache.invalidate_page_range(open.ino, &(size / page_size()..all_pages().end)).await;
                 }

@@ -36,7 +36,11 @@ async fn poll_size(weak: Weak<FileCache>, open: Arc<OpenInode>) {
             match client.getattr(open.ino).await {
                 Ok(attr) => {
                     let Some(cache) = weak.upgrade() else { return };
-                    cache.show_growth(&open, &attr).await;
+                    let could_hide_end =
+                        cache.requests.has_any(open.ino) && cache.relies_on_short_fill(&open, attr.size);
+                    if !could_hide_end {
+                        cache.show_growth(&open, &attr).await;
+                    }
                 }
                 Err(error) if error.code == ErrorCode::ErrorStale => return,
                 Err(_) => {}

@@ -4,6 +4,7 @@ use super::helper::HelperAnswer;
 use super::write_queue::WriteQueue;
 use crate::id_map::IdMap;
 use dfs_client::OpenFlags;
+use dfs_client::internal::LeaseTerm;
 use dfs_proto::InodeNo;
 use parking_lot::Mutex;
 use std::ops::Deref;
@@ -42,7 +43,8 @@ pub struct OpenInode {
     pub(super) fills: RwLock<()>,
     /// Counts the direct writes, so that a fill detects one that has overtaken it.
     pub(super) buffered: AtomicU64,
-    pub(super) is_padding_expiring: AtomicBool,
+    /// The lease under which the pages after the end are about to be dropped.
+    pub(super) padded_in: Mutex<Option<LeaseTerm>>,
 
     /// Locked until a helper has made the kernel store the attributes.
     pub(super) storing: tokio::sync::Mutex<()>,
@@ -75,7 +77,7 @@ impl OpenInode {
             pages_end: AtomicU64::new(0),
             fills: RwLock::default(),
             buffered: AtomicU64::new(0),
-            is_padding_expiring: AtomicBool::new(false),
+            padded_in: Mutex::default(),
             storing: tokio::sync::Mutex::default(),
             quiet: Arc::default(),
             helper_answer: Mutex::default(),
