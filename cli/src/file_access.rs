@@ -192,7 +192,8 @@ impl Remote {
         let mut listing = Listing::new(ino, path);
         let mut entries = Vec::new();
         while listing.has_more() {
-            entries.extend(listing.next_batch(self).await?);
+            // `dfs tree` recurses, so each level's future must be small.
+            entries.extend(Box::pin(listing.next_batch(self)).await?);
         }
 
         entries.sort_by(|a, b| a.name.cmp(&b.name));
