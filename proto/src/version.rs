@@ -24,12 +24,14 @@ impl FeatureLevel {
     pub const V5: Self = Self(5);
     /// Log batches of version 13: erasure coding and cloud tiers.
     pub const V6: Self = Self(6);
-    /// Log batches of version 14: dormant sessions.
+    /// Log batches of versions 14 to 17: dormant sessions.
     pub const V7: Self = Self(7);
+    /// Log batches of version 18: a moved directory takes the settings of its new place.
+    pub const V8: Self = Self(8);
     /// The lowest level at which a cluster serves. Its leader migrates a cluster below it.
     pub const MINIMUM: Self = Self::V7;
     /// The newest level that this program supports. It opens the data of all earlier ones.
-    pub const NEWEST: Self = Self::V7;
+    pub const NEWEST: Self = Self::V8;
 
     /// The level in a message or row, where an absent field (0) means level 1. It may be newer than
     /// [`Self::NEWEST`].

@@ -11,13 +11,14 @@ use dfs_proto::v1::{self, ErrorCode, command, system};
 use dfs_proto::{FeatureLevel, FsError, FsResult};
 use std::io;
 
-/// The last batch versions of levels 1 to 6.
+/// The last batch versions of levels 1 to 7.
 const LEVEL_1_BATCH: u32 = 8;
 const LEVEL_2_BATCH: u32 = 9;
 const LEVEL_3_BATCH: u32 = 10;
 const LEVEL_4_BATCH: u32 = 11;
 const LEVEL_5_BATCH: u32 = 12;
 const LEVEL_6_BATCH: u32 = 13;
+const LEVEL_7_BATCH: u32 = 17;
 
 /// The version of the batches that a leader writes at a level.
 #[must_use]
@@ -29,6 +30,7 @@ pub fn batch_version(level: FeatureLevel) -> u32 {
         FeatureLevel::V4 => LEVEL_4_BATCH,
         FeatureLevel::V5 => LEVEL_5_BATCH,
         FeatureLevel::V6 => LEVEL_6_BATCH,
+        FeatureLevel::V7 => LEVEL_7_BATCH,
         _ => BATCH_VERSION,
     }
 }
@@ -43,7 +45,8 @@ pub const fn of_batch(version: u32) -> FeatureLevel {
         LEVEL_4_BATCH => FeatureLevel::V4,
         LEVEL_5_BATCH => FeatureLevel::V5,
         LEVEL_6_BATCH => FeatureLevel::V6,
-        _ => FeatureLevel::V7,
+        _ if version <= LEVEL_7_BATCH => FeatureLevel::V7,
+        _ => FeatureLevel::V8,
     }
 }
 

@@ -72,7 +72,7 @@ pub use sort::{BlockFile, Scratch};
 /// The newest batch version (see [`feature_level::batch_version`]), the first in which chunks follow the
 /// replication factors of their files, and the first in which long operations run in steps. Entries of
 /// earlier versions keep their original behaviour, because another master may have applied them already.
-pub const BATCH_VERSION: u32 = 17;
+pub const BATCH_VERSION: u32 = 18;
 const REPLICATION_CHANGES_SINCE: u32 = 2;
 const STEPS_SINCE: u32 = 7;
 
