@@ -408,6 +408,9 @@ impl system::Op {
             Self::TreeStep(v1::TreeStep { op: Some(v1::tree_step::Op::TrimHistory(_)) }) => {
                 (Cost::ManyRows, feature(FeatureLevel::V7, "a history allowance"))
             }
+            Self::TreeStep(v1::TreeStep { op: Some(v1::tree_step::Op::Adopt(_)) }) => {
+                (Cost::ManyRows, feature(FeatureLevel::V8, "the settings of a moved directory"))
+            }
             Self::SetTime(_) => (Cost::ManyRows, feature(FeatureLevel::V7, "a step of the cluster time")),
             Self::TreeStep(_) => (Cost::ManyRows, feature(FeatureLevel::V4, crate::tree::FEATURE)),
             Self::SetKeyring(_) => (Cost::Bounded, feature(FeatureLevel::V3, crate::encryption::FEATURE)),

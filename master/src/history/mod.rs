@@ -1,5 +1,6 @@
 //! The leader's jobs for snapshots, trash and usage counters. All their progress is in the replicated state.
 
+mod adoption;
 mod allowances;
 pub mod mirror_status;
 mod schedule;
@@ -31,6 +32,7 @@ pub fn spawn_jobs(namespace: &Arc<Namespace>, jobs: &mut JobSet) {
     jobs.spawn(Surveyor::new(Arc::clone(&namespace.chunks)));
     jobs.spawn(schedule::Scheduler::new(Arc::clone(namespace)));
     jobs.spawn(trash_index::TrashIndexer(Arc::clone(namespace)));
+    jobs.spawn(adoption::Adoption(Arc::clone(namespace)));
 }
 
 /// Proposes one step, and then leaves as much time to other commands.

@@ -108,6 +108,8 @@ pub struct Namespace {
     pub barriers: Barriers,
     pub quotas: Quotas,
     pub orphan_looks: super::charges::Looks,
+    /// A rename has left work for the job of moved directories.
+    pub adoption_began: tokio::sync::Notify,
     /// Those of queries, and of the names that mutations resolve.
     pub(super) cold_reads: Arc<ColdReads>,
     /// Held while a row of contested locks is computed and logged. It is taken before the session tables.
@@ -124,6 +126,7 @@ impl Namespace {
             barriers: Barriers::default(),
             quotas: Quotas::default(),
             orphan_looks: super::charges::Looks::default(),
+            adoption_began: tokio::sync::Notify::new(),
             cold_reads: Arc::default(),
             contest_turn: tokio::sync::Mutex::default(),
             sessions,

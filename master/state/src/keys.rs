@@ -76,6 +76,7 @@
 //! 47   subject, number / 64, retention         8 bytes: a bitmap of the trash entries of a path or directory
 //! 4b   directory, name; or file                HandoverRow: versions that wait for their next file
 //! 4c   seconds since 1970, the key of 4b       nothing: the handovers by age
+//! 60   moved directory, directory              the key of its last entry that is adopted, from level 8
 //! ```
 
 use dfs_proto::{ByteOffset, ChunkId, FeatureLevel, InodeNo, NodeId, SessionId};
@@ -146,6 +147,7 @@ pub mod tag {
     pub const HISTORY_QUEUE: u8 = 0x44;
     pub const HANDOVER: u8 = 0x4b;
     pub const HANDOVER_BY_AGE: u8 = 0x4c;
+    pub const ADOPTION: u8 = 0x60;
 }
 
 /// A half-open range of keys: the first is included, the second is not.

@@ -60,7 +60,7 @@ pub use ops::dormancy;
 pub use ops::history::trim;
 pub use ops::history::{alert_snapshots, handovers, placement, release, snapshots};
 pub use ops::mirrors;
-pub use ops::namespace::{storage_policy, trash};
+pub use ops::namespace::{adoption, storage_policy, trash};
 pub use ops::object_lock;
 pub use query::{
     access_of_holder, check_open, layout, names_shown, prefetched_layouts, query, query_below,

@@ -43,7 +43,7 @@ async fn programs_below_the_level_are_refused_and_newer_ones_are_served() {
     let newer = serve(address, Hello { max_level: 9, max_version: 9, ..hello() }).await;
     assert_eq!(newer.welcome.version, 1, "the newest version that both speak");
 
-    for max_level in [0, 6] {
+    for max_level in [0, 6, 7] {
         let old_daemon = NodeHello { max_level, ..daemon::hello(7, 1) };
         let (failure, _) = daemon::attach(address, old_daemon).await.unwrap_err();
         assert_eq!(failure.code(), ErrorCode::ErrorVersion);
@@ -51,7 +51,7 @@ async fn programs_below_the_level_are_refused_and_newer_ones_are_served() {
 
         let failure = refused(address, Hello { max_level, ..hello() }).await;
         assert_eq!(failure.code(), ErrorCode::ErrorVersion);
-        assert!(failure.message.ends_with("needs level 7: upgrade it"), "{failure:?}");
+        assert!(failure.message.ends_with("needs level 8: upgrade it"), "{failure:?}");
     }
     master.shutdown().await;
 }

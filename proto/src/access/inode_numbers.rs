@@ -88,7 +88,7 @@ impl answer::Body {
             | Self::Unlinked(v1::Unlinked { attr })
             | Self::NameChanges(v1::NameChanges { dir: attr, .. })
             | Self::Leased(v1::Leased { attr, .. }) => attr.iter_mut().collect(),
-            Self::Renamed(v1::Renamed { moved, replaced }) => moved.iter_mut().chain(replaced).collect(),
+            Self::Renamed(v1::Renamed { moved, replaced, .. }) => moved.iter_mut().chain(replaced).collect(),
             Self::DirPage(page) => page.entries.iter_mut().filter_map(|entry| entry.attr.as_mut()).collect(),
             Self::Empty(_)
             | Self::Data(_)

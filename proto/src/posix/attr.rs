@@ -66,6 +66,22 @@ impl Attr {
         self.version += 1;
     }
 
+    /// The inode has been renamed. A directory remembers when, because the paths of all files below it are
+    /// only that old.
+    pub fn renamed(&mut self, now: Timestamp, level: crate::FeatureLevel) {
+        self.changed(now);
+        if self.kind() == Kind::Dir && level >= crate::FeatureLevel::V8 {
+            self.renamed_s = u32::try_from(now.millis().div_ceil(1000)).unwrap_or(u32::MAX);
+        }
+    }
+
+    /// Whether an inode certainly keeps its versions, replicas and write quorum if it moves into `dir`.
+    #[must_use]
+    pub fn has_protection_of(&self, dir: &Self) -> bool {
+        self.versions >= dir.versions
+            && (self.replicas, self.min_replicas) == (dir.replicas, dir.min_replicas)
+    }
+
     /// The inode's content changed: a file's bytes, a directory's entries.
     pub fn modified(&mut self, now: Timestamp) {
         self.mtime = Some(self.not_before_ctime(now));
@@ -142,6 +158,7 @@ impl Attr {
             erasure: self.erasure,
             tier: self.tier,
             has_snapshots: false,
+            renamed_s: 0,
             chunk_size: self.chunk_size,
             parent: if kind == Kind::Dir { self.ino } else { 0 },
             has_acl: false,

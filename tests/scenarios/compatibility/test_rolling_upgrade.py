@@ -155,7 +155,7 @@ def test_upgrade_go_back_and_upgrade(sandbox):
     rollout = Rollout(cluster, old, PROGRAMS)
     mounts = ["mount-1", "mount-2"]
     chunkds = cluster.chunkds
-    # "mount-old" is never replaced.
+    # "mount-old" is replaced only when the level is to be raised.
     for name in (*mounts, "mount-old"):
         rollout.start(name, "old")
 
@@ -173,14 +173,18 @@ def test_upgrade_go_back_and_upgrade(sandbox):
     rollout.replace([*mounts, *chunkds], "new")
     rollout.replace(rollout.leader_first()[::-1], "new")
     cluster.programs = PROGRAMS
-    assert cluster.json("cluster", "upgrade")["raised"] is False
-
     rollout.checkpoint()
     old_command_works(cluster, old)
+    rollout.verify("old")
+
+    cluster.refused(1, "mount-old", "cluster", "upgrade")
+    rollout.replace(["mount-old"], "new")
+    raised = cluster.json("cluster", "upgrade")
+    assert (raised["raised"], raised["level"]) == (True, 8)
+    rollout.checkpoint()
 
     for name in list(rollout.writers):
         rollout.stop(name)
-    rollout.verify("old")
     rollout.verify("new")
     cluster.fsck(90)
     print(f"{len(rollout.synced)} files, 0 errors, longest round {rollout.longest:.2f} s")

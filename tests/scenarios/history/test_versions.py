@@ -42,6 +42,28 @@ def cluster(sandbox):
     cluster.dfs("fsck")
 
 
+def test_a_moved_folder_has_the_versions_and_replicas_of_its_new_place_at_once(cluster):
+    (cluster.top / "scratch").mkdir()
+    cluster.dfs("set", "--replicas", 1, "/scratch")
+    (cluster.top / "documents").mkdir()
+    cluster.dfs("set", "--versions", 10, "/documents")
+    names = [f"project/part-{number % 7}/file-{number}" for number in range(600)]
+    for name in names:
+        cluster.write(f"scratch/{name}", "first")
+
+    other = cluster.mount("other")
+    assert os.getxattr(other / "scratch" / names[0], "user.dfs.replication") == b"1"
+    (cluster.top / "scratch/project").rename(cluster.top / "documents/project")
+    for top, name in [(cluster.top, names[-1]), (other, names[0])]:
+        (top / "documents" / name).write_text("ruined")
+        assert cluster.contents(f"/documents/{name}") == ["first", "ruined"]
+
+    def replica_counts():
+        return {len(row["replicas"]) for row in cluster.slices(f"/documents/{names[1]}")}
+
+    wait_for("the data has three replicas", lambda: replica_counts() == {3})
+
+
 def test_each_save_adds_one_version(cluster):
     source = cluster.work / "source"
     for trash, versioned in (("1h", ""), ("off", "/f")):

@@ -686,7 +686,7 @@ mod tests {
         assert!(state.sent_after_bytes_of(FILE).is_some(), "whoever commits has to wait for the answer");
 
         let moved = Some(v1::Attr { ino: FILE, version: 9, ..v1::Attr::default() });
-        let renamed = Body::Renamed(v1::Renamed { moved, replaced: None });
+        let renamed = Body::Renamed(v1::Renamed { moved, ..Default::default() });
         reply(&mut state, requests[1].seq, renamed);
         assert_eq!(
             (state.sent_after_bytes_of(FILE), state.leasing.leases.lost_at(InodeNo(FILE))),
@@ -705,7 +705,7 @@ mod tests {
         let requests = sent(&mut state);
         assert_eq!(needs(&requests)[2], requests[0].seq);
         let moved = Some(v1::Attr { ino: FILE, version: 12, ..v1::Attr::default() });
-        reply(&mut state, requests[2].seq, Body::Renamed(v1::Renamed { moved, replaced: None }));
+        reply(&mut state, requests[2].seq, Body::Renamed(v1::Renamed { moved, ..Default::default() }));
         assert_eq!(state.leasing.leases.lost_at(InodeNo(FILE)), Some(0));
     }
 

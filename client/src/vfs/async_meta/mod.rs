@@ -323,13 +323,13 @@ impl ClientState {
         let has_special_target =
             replaced.as_ref().is_some_and(|replaced| replaced.ino == moved.ino || is_dir(replaced));
 
-        // The master decides which versions a file has after it replaces another, or moves in.
-        let adopts_versions = moved.versions < replaced.map_or(0, |old| old.versions).max(to.versions);
+        // The master decides which versions and replicas a file has after it replaces another, or moves in.
+        let adopts = moved.versions < replaced.map_or(0, |old| old.versions) || !moved.has_protection_of(&to);
         // Workers claim jobs by rename. If the network failed now, another client could win the same name. So
         // only the rename that publishes a new file may return early.
         let publishes =
             self.session.leases().is_unpublished(InodeNo(moved.ino)) && (parent == new_parent || has_data);
-        let needs_master = !publishes || moves_dir || has_special_target || adopts_versions;
+        let needs_master = !publishes || moves_dir || has_special_target || adopts;
         let needs_quota_check = || parent != new_parent && !self.may_move(moved);
         let dir_replaces_file = replaced.is_some() && is_dir(&moved);
         if needs_master || needs_quota_check() || dir_replaces_file {
@@ -382,7 +382,8 @@ impl ClientState {
                 .add(new_parent, InodeNo(moved.ino), |ino| self.session.leases().may_write(ino));
         }
 
-        self.cache.apply_local_after_data(&moved, has_data, |attr| attr.changed(now));
+        let level = self.session.level();
+        self.cache.apply_local_after_data(&moved, has_data, |attr| attr.renamed(now, level));
         if let Some(replaced) = replaced {
             self.apply_local_unlink(&replaced, false, now);
         }
@@ -402,7 +403,7 @@ impl ClientState {
         let Operand { attr, has_data } = self.operand(ino)?;
         let name_exists = self.cache.name(parent, name)?.0.is_some();
         let is_linkable = !is_dir(&attr) && attr.nlink < LINK_MAX && cred.owns_or_capable(&attr);
-        if name_exists || !is_linkable || !self.may_move(attr) {
+        if name_exists || !is_linkable || !attr.has_protection_of(&dir) || !self.may_move(attr) {
             return None;
         }
 

@@ -309,10 +309,15 @@ impl Client {
         self.inner.missed_entry();
         self.inner.changed_synchronously(InodeNo(change.parent), began).await;
         self.inner.cache_dir_attr(InodeNo(change.new_parent)).await;
-        renamed
+
+        let renamed = renamed?;
+        if renamed.is_adopting {
+            Box::pin(self.await_adoption(cred, &renamed)).await;
+        }
+        Ok(())
     }
 
-    async fn rename_at_master(&self, cred: &Cred, change: &v1::Rename) -> FsResult<()> {
+    async fn rename_at_master(&self, cred: &Cred, change: &v1::Rename) -> FsResult<v1::Renamed> {
         let [(parent, name), (new_parent, new_name)] = ends_of(change);
         let cache = &self.inner.cache;
         let known = |dir: InodeNo, name: &[u8]| cache.name(dir, name).and_then(|(ino, _)| ino);
@@ -328,7 +333,7 @@ impl Client {
         match answer {
             Ok(answer::Body::Renamed(renamed)) => {
                 self.inner.renamed(&finished.ticket, change, &renamed);
-                Ok(())
+                Ok(renamed)
             }
             Ok(other) => Err(unexpected(&other)),
             Err(error) => {

@@ -14,6 +14,11 @@ use std::time::Duration;
 pub(super) const COUNTING_RETRIES: u32 = 50;
 pub(super) const COUNTING_PAUSE: Duration = Duration::from_millis(200);
 
+/// How long a rename waits until everything below a moved directory has the settings of its new place, and
+/// the longest pause between its questions.
+const ADOPTION_WAIT: Duration = Duration::from_secs(10);
+const ADOPTION_PAUSE_MAX: Duration = Duration::from_millis(100);
+
 async fn report<F: Future<Output = FsResult<answer::Body>>>(
     retries: u32,
     request: impl Fn() -> F,
@@ -64,6 +69,24 @@ impl Client {
         .await
     }
 
+    /// Lets the program's next write find the versions and replicas of a moved directory's new place. The
+    /// rename has succeeded whatever happens here, and the leader finishes a large tree on its own.
+    pub(super) async fn await_adoption(&self, cred: &Cred, renamed: &v1::Renamed) {
+        let is_adopting = async |dir| {
+            self.query_tree(cred, dir, Topic::Adoption, &[]).await.is_ok_and(|report| report.is_adopting)
+        };
+        let all_done = async {
+            for dir in renamed.moved.iter().chain(&renamed.replaced) {
+                let mut pause = Duration::from_millis(1);
+                while is_adopting(InodeNo(dir.ino)).await {
+                    tokio::time::sleep(pause).await;
+                    pause = ADOPTION_PAUSE_MAX.min(2 * pause);
+                }
+            }
+        };
+        let _is_still_running = tokio::time::timeout(ADOPTION_WAIT, all_done).await;
+    }
+
     /// Moves the settings of a trash entry to a directory.
     pub(crate) async fn restore_settings(
         &self,
@@ -111,6 +134,7 @@ impl Client {
             all.trash.extend(page.trash);
             all.exclusive_bytes += page.exclusive_bytes;
             all.schedule = page.schedule;
+            all.is_adopting = page.is_adopting;
 
             if let Some(storage) = page.storage {
                 all.storage.get_or_insert_default().add(storage);

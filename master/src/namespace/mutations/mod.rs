@@ -331,6 +331,9 @@ async fn respond(
 
     effects.applied(link, &answer);
     settle(link, &answer, creating, is_link);
+    if let Some(Body::Renamed(v1::Renamed { is_adopting: true, .. })) = &answer.body {
+        link.namespace.adoption_began.notify_one();
+    }
     if let Some(Body::Inos(range)) = &answer.body {
         note_reserved(link, range);
     }

@@ -86,7 +86,7 @@ impl<'c> Change<'c> {
                 (*attr, loss(Cause::Overwritten, self.overwritten))
             }
             Body::Unlinked(v1::Unlinked { attr }) => (*attr, loss(Cause::Removed, *attr)),
-            Body::Renamed(v1::Renamed { moved, replaced }) => (
+            Body::Renamed(v1::Renamed { moved, replaced, .. }) => (
                 *moved,
                 loss(Cause::Renamed, *moved)
                     .into_iter()

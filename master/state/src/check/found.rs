@@ -465,6 +465,7 @@ impl Found {
                 }
                 self.tables.mirrors.push(&(dir, state != v1::mirror_row::State::Promoted));
             }
+            Some(tag::ADOPTION) => number(key, 1).map(drop)?,
             Some(tag::MIRROR_HOLD) => decode::<v1::MirrorHold>(key, value).map(drop)?,
             Some(tag::IDENTITY_KEYS | tag::SHARE_LINK) => sharing::check_row(key, value)?,
             Some(tag::LOCK_GRANT) => decode::<v1::LockGrant>(key, value).map(drop)?,

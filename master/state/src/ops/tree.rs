@@ -6,7 +6,7 @@ use crate::history;
 use crate::keys::tag;
 use crate::ops::history::{charge, handovers, placement, preserve, release, snapshots, trim, versions};
 use crate::ops::mirrors;
-use crate::ops::namespace::trash;
+use crate::ops::namespace::{adoption, trash};
 use crate::rows::{OpResult, refused};
 use crate::usage::{self, accounting, policy};
 use dfs_proto::InodeNo;
@@ -54,6 +54,7 @@ pub fn step(s: &mut ApplyContext<'_>, step: &v1::TreeStep) -> OpResult<TreeRepor
         Some(tree_step::Op::ReleaseHistory(_)) => release::step(s)?,
         Some(tree_step::Op::IndexTrash(_)) => history::trash::index::step(s)?,
         Some(tree_step::Op::ExpireHandovers(op)) => handovers::expire(s, *op)?,
+        Some(tree_step::Op::Adopt(op)) => adoption::step(s, op)?,
         Some(tree_step::Op::PlaceVersions(_)) => placement::step(s)?,
         Some(tree_step::Op::PurgeTrash(op)) => return trash::purge(s, op, None),
         Some(tree_step::Op::TrimHistory(op)) => {

@@ -7,6 +7,7 @@ use crate::keys::{self, KeyRange, tag};
 use crate::kv::Tx;
 use crate::ops::history::release::Heirs;
 use crate::ops::history::snapshots;
+use crate::ops::namespace::adoption;
 use crate::ops::namespace::trash_listing::Listing;
 use crate::ops::storage_report;
 use crate::permissions::{self, EXEC, READ};
@@ -55,6 +56,10 @@ pub fn answer(
         Ok(Topic::Trash) => request.trash(root),
         Ok(Topic::Quotas) => request.quotas(),
         Ok(Topic::Storage | Topic::Conversion) => request.storage(cluster),
+        Ok(Topic::Adoption) => Ok(TreeReport {
+            is_adopting: adoption::is_pending(tx, request.inode.ino())?,
+            ..TreeReport::default()
+        }),
         Ok(Topic::Space) | Err(_) => {
             refused(ErrorCode::ErrorNotSupported, "this master does not support the query")
         }

@@ -81,7 +81,27 @@ fn a_state_of_a_later_level_is_not_touched() {
     tx.put_row(keys::cluster(), &row);
     w.kv.apply(&tx.into_writes()).unwrap();
     let batch = v1::Batch { version: BATCH_VERSION, commands: vec![command(requirement(0))] };
-    assert!(apply(&w.kv, &batch).unwrap_err().to_string().contains("keyspace format 8"));
+    let refusal = apply(&w.kv, &batch).unwrap_err().to_string();
+    assert!(refusal.contains(&format!("keyspace format {}", row.format)));
+}
+
+#[test]
+fn a_moved_directory_changes_from_level_8() {
+    for (at, replicas) in [(FeatureLevel::V7, 1), (FeatureLevel::V8, 0)] {
+        let mut w = started_at(at);
+        assert_eq!(run_at(&w, at, system::Op::OpenSession(v1::OpenSession::default())), None);
+        w.session = cluster_row(&w.kv).unwrap().unwrap().next_session - 1;
+
+        let run = |op| body(w.run_as_of(feature_level::batch_version(at), w.command(&root(), op))).unwrap();
+        let mkdir = |name| attr_of(run(mutation::Op::Create(new(ROOT, name, Kind::Dir, 0o755)))).ino;
+        let [ino, new_parent] = ["a", "b"].map(mkdir);
+        run(mutation::Op::SetAttr(v1::SetAttr { ino, replicas: Some(1), ..Default::default() }));
+
+        let names = v1::Rename { name: "a".into(), new_name: "a".into(), ..Default::default() };
+        run(mutation::Op::Rename(v1::Rename { parent: ROOT, new_parent, ..names }));
+        let moved = w.attr(ino).unwrap();
+        assert_eq!((moved.replicas, moved.renamed_s > 0), (replicas, at == FeatureLevel::V8));
+    }
 }
 
 #[test]

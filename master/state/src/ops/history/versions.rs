@@ -136,7 +136,7 @@ pub(super) fn truncated(s: &mut ApplyContext<'_>, ino: InodeNo) -> OpResult<()> 
 
 /// Keeps content that no close has kept. `left`: the directory in which the file has just lost a name. The
 /// caller writes the inode.
-pub(super) fn keep_unless_kept(
+pub(crate) fn keep_unless_kept(
     s: &mut ApplyContext<'_>,
     file: &mut Inode,
     left: Option<InodeNo>,

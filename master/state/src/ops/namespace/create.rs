@@ -1,9 +1,11 @@
 //! Creation of inodes and names: create, mknod, mkdir, symlink, O_TMPFILE and link.
 
+use super::adoption;
 use super::orphan::{self, Orphan};
 use crate::access::parent_index;
 use crate::context::{ApplyContext, Caller, check_name, directory, entry, is_dots};
 use crate::history::coverage;
+use crate::keys;
 use crate::ops::session;
 use crate::permissions::acl::{self, Acl};
 use crate::permissions::{self, EXEC};
@@ -182,10 +184,18 @@ pub fn link(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Link) -> OpResul
         return Err(ErrorCode::ErrorTooManyLinks.into());
     }
 
+    // A file without a name was made for its place, with the settings that its maker has chosen.
+    let may_adopt = inode.attr.nlink > 0 && !inode.attr.has_protection_of(&parent.attr);
+    let names_there = keys::all_with(keys::parent(inode.ino(), parent.ino(), &[]));
+    let is_from_elsewhere = may_adopt && s.tx.collect(&names_there, 1, |_, _| Ok(()))?.is_empty();
+
     inode.attr.nlink += 1;
     inode.changed(s.now);
-    s.tx.put_inode(&inode);
     s.put_dentry(parent.ino(), &op.new_name, &inode);
+    if may_adopt {
+        adoption::arrived(s, &mut inode, &parent.attr, !is_from_elsewhere)?;
+    }
+    s.tx.put_inode(&inode);
     parent.attr.gains_entry(false, s.now);
     s.tx.put_inode(&parent);
     Ok(entry(&inode, false))

@@ -1,5 +1,6 @@
 //! Namespace operations: create, remove, rename, attributes and orphans.
 
+pub mod adoption;
 pub(crate) mod attr;
 pub(crate) mod create;
 pub(crate) mod orphan;

@@ -1,9 +1,9 @@
 //! rename(2) with RENAME_NOREPLACE, RENAME_EXCHANGE and RENAME_WHITEOUT, in the order of do_renameat2() and
 //! vfs_rename() of the kernel.
 
-use super::create;
 use super::remove::{check_expected, lose_name};
 use super::trash::Deletion;
+use super::{adoption, create};
 use crate::context::{ApplyContext, Caller, check_name, directory, is_dots};
 use crate::kv::Tx;
 use crate::ops::history::{placement, succession};
@@ -74,7 +74,7 @@ pub fn rename(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Rename) -> OpR
     check_loops(&s.tx, &ends, op.exchange)?;
     if ends.target.as_ref().is_some_and(|target| target.ino() == ends.moved.ino()) {
         // Both names refer to one inode: POSIX requires a no-op.
-        return Ok(Body::Renamed(v1::Renamed { moved: Some(ends.moved.attr), replaced: None }));
+        return Ok(Body::Renamed(v1::Renamed { moved: Some(ends.moved.attr), ..v1::Renamed::default() }));
     }
 
     check_permissions(s, by, &from, &to, &ends, op.exchange)?;
@@ -207,14 +207,21 @@ fn exchange(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::Rename, ends: En
 
     // Neither inode is the other's parent, which was refused as a loop. So these rows differ from the
     // parents' rows.
-    for (inode, parent) in [(&mut moved, to), (&mut target, from)] {
-        if inode.is_dir() {
-            inode.attr.parent = parent.get();
-        }
-        inode.changed(now);
-        s.tx.put_inode(inode);
+    let is_adopting = arrive(s, &mut moved, from, to)? | arrive(s, &mut target, to, from)?;
+    Ok(Body::Renamed(v1::Renamed { moved: Some(moved.attr), replaced: Some(target.attr), is_adopting }))
+}
+
+/// Writes an inode that has its new name. Returns whether its entries remain to be adopted.
+fn arrive(s: &mut ApplyContext<'_>, inode: &mut Inode, from: InodeNo, to: InodeNo) -> OpResult<bool> {
+    if inode.is_dir() {
+        inode.attr.parent = to.get();
     }
-    Ok(Body::Renamed(v1::Renamed { moved: Some(moved.attr), replaced: Some(target.attr) }))
+    inode.attr.renamed(s.now, s.level());
+
+    let dir = s.tx.inode(to)?;
+    let is_adopting = adoption::arrived(s, inode, &dir.attr, from == to)?;
+    s.tx.put_inode(inode);
+    Ok(is_adopting)
 }
 
 /// `whiteout`: the inode that takes the old name.
@@ -270,10 +277,6 @@ fn replace(
     succession::renamed(s, by, op, &mut moved, target.as_ref())?;
 
     let replaced = target.map(|target| target.attr);
-    if moved.is_dir() {
-        moved.attr.parent = to.get();
-    }
-    moved.changed(now);
-    s.tx.put_inode(&moved);
-    Ok(Body::Renamed(v1::Renamed { moved: Some(moved.attr), replaced }))
+    let is_adopting = arrive(s, &mut moved, from, to)?;
+    Ok(Body::Renamed(v1::Renamed { moved: Some(moved.attr), replaced, is_adopting }))
 }

@@ -1,5 +1,6 @@
 //! Tests of file data, and their shared helpers.
 
+mod adoption;
 mod allowances;
 mod commits;
 mod damage;
