@@ -19,6 +19,9 @@ pub const HANDOVER_SECONDS: u64 = 60;
 pub const S3_SETTINGS: &[u8] = b".dfs-upload-settings";
 /// The directory in a bucket that has its S3 versions.
 pub const S3_ARCHIVE: &[u8] = b".dfs-uploaded";
+/// How the names of the archived versions of the keys `a` and `a/` begin.
+pub const S3_FILE_VERSION: &str = ".dfs-upload-f-";
+pub const S3_DIRECTORY_VERSION: &str = ".dfs-upload-d-";
 /// The xattr in which the gateway describes an S3 object.
 pub const S3_XATTR: &[u8] = b"user.s3.v1";
 /// The tags of a stored S3 version, once they have been changed.

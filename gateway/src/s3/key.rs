@@ -39,7 +39,7 @@ pub fn path(bucket: &str, key: &str) -> Result<String> {
 
 /// How the names of a key's archived versions begin. The keys `a` and `a/` share a directory.
 pub const fn version_prefix(is_dir: bool) -> &'static str {
-    if is_dir { ".dfs-upload-d-" } else { ".dfs-upload-f-" }
+    if is_dir { dfs_proto::tree::S3_DIRECTORY_VERSION } else { dfs_proto::tree::S3_FILE_VERSION }
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Request handlers, one module for each family of FUSE operations.
 
+mod bucket_files;
 pub mod dirs;
 pub mod files;
 pub mod getattr;

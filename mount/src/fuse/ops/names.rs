@@ -1,5 +1,6 @@
 //! Directory changes: create without open, remove, rename and link.
 
+use super::bucket_files;
 use crate::fuse::caller::Caller;
 use crate::fuse::convert::name;
 use crate::fuse::interrupt::InterruptPolicy;
@@ -45,7 +46,8 @@ impl Dfs {
     ) {
         let removal = self.0.track_removal(request.pid(), parent, name, directory);
         let remove = |client: &Client, cred: &Cred| {
-            if Journal::is_name(name) || self.0.fence_for_name(Caller::of(request), parent, name).is_some() {
+            let needs_checks = Journal::is_name(name) || bucket_files::is_name(name);
+            if needs_checks || self.0.fence_for_name(Caller::of(request), parent, name).is_some() {
                 return None;
             }
             client.remove_at_once_in(removal, cred, parent, name, directory)?;
@@ -62,6 +64,10 @@ impl Dfs {
         let caller = Caller::of(request);
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             let remove = async {
+                if bucket_files::is_name(&name) {
+                    Box::pin(fs.spare_bucket_file(&caller.cred(&fs), parent, &name)).await?;
+                }
+
                 let removed = if directory {
                     fs.client.remove_in(removal, &caller.cred(&fs), parent, &name, true).await
                 } else {
@@ -149,6 +155,12 @@ impl Dfs {
             let moved = [known(parent, &child), exchange.then(|| known(new_parent, &new_child)).flatten()];
 
             let rename = async {
+                for (dir, name) in [(parent, &child), (new_parent, &new_child)] {
+                    if bucket_files::is_name(name) {
+                        Box::pin(fs.spare_bucket_file(&cred, dir, name)).await?;
+                    }
+                }
+
                 let change = async {
                     fs.report_crash_to_rename(&cred, parent, &child).await?;
                     if whiteout {
