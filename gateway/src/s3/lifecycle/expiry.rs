@@ -4,7 +4,7 @@
 //! that has expired: it does nothing if another gateway was first, or if the key has a new object by then.
 
 use super::rules::{Rules, Subject};
-use super::{created_ms, rules_of, subject};
+use super::{rules_of, subject};
 use crate::s3::Store;
 use crate::s3::bucket::{Bucket, Versioning};
 use crate::s3::conditions::Preconditions;
@@ -103,8 +103,9 @@ impl Slot<'_> {
 
     async fn expire_current(&self, rules: &Rules, current: Option<&Object>) -> Result<()> {
         let Some(object) = current else { return Ok(()) };
-        let expiry = rules.expiry(subject(self.key, object), created_ms(object));
-        if !self.has_passed(created_ms(object), expiry.map(|(end_ms, _)| end_ms)) {
+        let since_ms = self.arrived_ms(object).await?;
+        let expiry = rules.expiry(subject(self.key, object), since_ms);
+        if !self.has_passed(since_ms, expiry.map(|(end_ms, _)| end_ms)) {
             return Ok(());
         }
 

@@ -10,7 +10,9 @@ use super::Store;
 use super::bucket::Bucket;
 use super::errors::{Result, custom};
 use super::object::Object;
+use super::slot::Slot;
 use super::versions::stored_label;
+use crate::files::found;
 use crate::http;
 use chrono::DateTime;
 use hyper::{HeaderMap, StatusCode};
@@ -34,6 +36,23 @@ fn created_ms(object: &Object) -> u64 {
     // A restored file is a new inode. The rule that has expired it must not do so again at once.
     let born_ms = object.inode.attr().btime.unwrap_or_default().millis();
     time.unwrap_or_default().millis().max(labelled_ms).max(born_ms)
+}
+
+impl Slot<'_> {
+    /// Since when an object has had its key. A rename of a directory gives new keys to all files below it.
+    async fn arrived_ms(&self, object: &Object) -> Result<u64> {
+        let mut latest_ms = created_ms(object);
+        let mut dir = self.bucket.dir.clone();
+        for name in self.key.split_inclusive('/').filter_map(|part| part.strip_suffix('/')) {
+            // If it has just been moved away, the key may soon be that of another file.
+            let Some(below) = found(dir.child(name.as_bytes()).await)? else {
+                return Ok(self.store.fs.now().millis());
+            };
+            latest_ms = latest_ms.max(u64::from(below.attr().renamed_s) * 1000);
+            dir = below;
+        }
+        Ok(latest_ms)
+    }
 }
 
 impl Store<'_> {
