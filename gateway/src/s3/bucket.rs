@@ -256,7 +256,7 @@ impl Store<'_> {
         }
     }
 
-    async fn load_bucket(&self, name: &str, dir: Inode) -> Result<Bucket> {
+    pub async fn load_bucket(&self, name: &str, dir: Inode) -> Result<Bucket> {
         let bucket = Bucket::load(name, dir, &self.tenant.attributes).await?;
         if bucket.settings_file.is_none() || !bucket.settings.0.is_empty() {
             return Ok(bucket);

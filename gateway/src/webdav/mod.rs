@@ -29,6 +29,7 @@ pub use locks::LockTable;
 
 use crate::files::{self, found};
 use crate::http::{self, Failure, Request, Response, text_header};
+use crate::s3::DefaultRetention;
 use crate::tenants::{Caller, Tenant};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -37,6 +38,7 @@ use dav_server::davpath::DavPath;
 use dav_server::fs::FsError;
 use dfs_client::{FileSystem, Inode};
 use failures::Failures;
+use futures::future::BoxFuture;
 use http_body_util::BodyExt;
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, header};
@@ -113,8 +115,12 @@ async fn serve(caller: &Caller, mut request: Request) -> Result<Response, Failur
     share.check_request(&path, &mut request).await?;
 
     match request.method().as_str() {
-        "PUT" => share.put(fs_path(&path), request).await,
-        "COPY" | "MOVE" => share.transfer(path, request.into_parts().0).await,
+        "PUT" => store(caller, &share.tenant, &path, Box::pin(share.put(fs_path(&path), request))).await,
+        "COPY" | "MOVE" => {
+            let to = transfer::parse_destination(request.headers(), &path)?;
+            let transfer = share.clone().transfer(path, request.into_parts().0);
+            store(caller, &share.tenant, &to, Box::pin(transfer)).await
+        }
         // Some clients delete a tree file by file, which must not count as one removal each.
         "DELETE" if share.fs.inode(fs_path(&path)).await.is_ok_and(|inode| inode.is_dir()) => {
             crate::s3::check_removable(&share.fs, fs_path(&path)).await?;
@@ -124,6 +130,24 @@ async fn serve(caller: &Caller, mut request: Request) -> Result<Response, Failur
         "PROPPATCH" => share.patch(fs_path(&path), request).await,
         _ => Ok(share.call_library(request).await),
     }
+}
+
+/// Runs a request that stores something at a path.
+async fn store(
+    caller: &Caller,
+    tenant: &Tenant,
+    path: &DavPath,
+    request: BoxFuture<'_, Result<Response, Failure>>,
+) -> Result<Response, Failure> {
+    let retention = DefaultRetention::at(&caller.gateway, tenant, fs_path(path)).await?;
+    let response = request.await?;
+
+    if let Some(retention) = retention
+        && response.status().is_success()
+    {
+        retention.apply(fs_path(path)).await?;
+    }
+    Ok(response)
 }
 
 /// The response to a request that has stored a resource.

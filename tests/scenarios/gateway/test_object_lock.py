@@ -14,10 +14,10 @@ from harness.calls import write_synced
 from .site import Bucket, User, fails, start_site
 
 
-def locker(site, *options, limit="1GiB"):
+def locker(site, *options, limit="1GiB", path="/"):
     name = f"locker-{os.urandom(4).hex()}"
     site.top.chmod(0o1777)
-    user = User(site, name, "--user", "1001:1001")
+    user = User(site, name, "--user", "1001:1001", "--path", path)
     site.dfs("access", "lock", name, "--max-retention", "30d", "--max-bytes", limit, *options)
     return user
 
@@ -92,9 +92,7 @@ def test_a_retention_ends_at_its_date(site):
 
 
 def test_the_default_retention_covers_every_upload_and_cannot_vanish(site):
-    bucket = locked_bucket(locker(site))
-    rule = {"DefaultRetention": {"Mode": "COMPLIANCE", "Days": 1}}
-    bucket.put_object_lock_configuration(ObjectLockConfiguration={"ObjectLockEnabled": "Enabled", "Rule": rule})
+    bucket = retaining_bucket(locker(site))
     (bucket.dir / ".dfs-upload-settings").chmod(0)
 
     bucket.write("put")
@@ -103,8 +101,49 @@ def test_the_default_retention_covers_every_upload_and_cannot_vanish(site):
     for key in ("put", "copy", "parts"):
         assert bucket.head_object(Key=key)["ObjectLockRetainUntilDate"] > after(hours=23)
 
-    (bucket.dir / ".dfs-upload-settings").unlink()
+    site.dfs("rm", f"/{bucket.name}/.dfs-upload-settings")
     fails("InvalidBucketState", bucket.write, key="unprotected")
+
+
+def retaining_bucket(user):
+    bucket = locked_bucket(user)
+    rule = {"DefaultRetention": {"Mode": "COMPLIANCE", "Days": 1}}
+    bucket.put_object_lock_configuration(ObjectLockConfiguration={"ObjectLockEnabled": "Enabled", "Rule": rule})
+    return bucket
+
+
+def check_retained(bucket, keys):
+    assert bucket.names() == sorted(keys)
+    for key in keys:
+        head = bucket.head_object(Key=key)
+        assert head["ObjectLockRetainUntilDate"] > after(hours=23), key
+        fails("AccessDenied", bucket.delete_object, Key=key, VersionId=head["VersionId"])
+
+
+def test_the_default_retention_covers_webdav(site):
+    user = locker(site)
+    bucket = retaining_bucket(user)
+    outside = Bucket(user)
+    outside.write("dir/deep/file")
+
+    assert user.dav("PUT", f"/{bucket.name}/put", b"data").status == 201
+    for method, name in [("COPY", "copied"), ("MOVE", "moved")]:
+        assert user.dav(method, f"/{outside.name}/dir", Destination=f"/{bucket.name}/{name}").status == 201
+
+    confined = locker(site, path=f"/{bucket.name}")
+    assert confined.dav("PUT", "/confined", b"data").status == 201
+    check_retained(bucket, ["put", "confined", "copied/deep/file", "moved/deep/file"])
+
+
+def test_an_identity_that_cannot_lock_stores_nothing_under_a_default_retention(site, admin):
+    bucket = retaining_bucket(locker(site))
+    assert admin.dav("MKCOL", f"/{bucket.name}/inside").status == 201
+    inside = locker(site, path=f"/{bucket.name}/inside")
+    (bucket.dir / "inside").chmod(0o777)
+
+    assert admin.dav("PUT", f"/{bucket.name}/file", b"data").status == 403
+    assert inside.dav("PUT", "/file", b"data").status == 403
+    assert bucket.names() == []
 
 
 @pytest.mark.parametrize("key", ["new", "old"])
@@ -127,7 +166,7 @@ def test_a_restore_neither_ends_a_default_retention_nor_brings_rules_back(site):
     fails("NoSuchLifecycleConfiguration", bucket.get_bucket_lifecycle_configuration)
     bucket.write("key")
 
-    (bucket.dir / ".dfs-upload-settings").unlink()
+    site.dfs("rm", f"/{bucket.name}/.dfs-upload-settings")
     site.dfs("snapshot", "restore", f"/{bucket.name}", "before")
     fails("NoSuchLifecycleConfiguration", bucket.get_bucket_lifecycle_configuration)
     fails("InvalidBucketState", bucket.write, key="key")

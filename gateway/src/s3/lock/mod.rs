@@ -2,6 +2,9 @@
 //! gateway only translates, and applies a bucket's [`defaults`].
 
 mod defaults;
+mod other_protocols;
+
+pub use other_protocols::DefaultRetention;
 
 use super::bucket::Bucket;
 use super::errors::{Result, refuse};
