@@ -13,6 +13,7 @@ use tokio::time::Instant;
 pub struct Monitoring {
     reports_activity: AtomicBool,
     reports_opens: AtomicBool,
+    is_low_on_space: AtomicBool,
     slow_nodes: Mutex<Vec<u64>>,
     /// By inode and uid, since the last report.
     activity: Mutex<BTreeMap<(u64, u32), Activity>>,
@@ -22,6 +23,7 @@ impl Monitoring {
     pub fn follow(&self, directives: Directives) {
         self.reports_activity.store(directives.report_activity, Ordering::Relaxed);
         self.reports_opens.store(directives.report_opens, Ordering::Relaxed);
+        self.is_low_on_space.store(directives.is_low_on_space, Ordering::Relaxed);
         *self.slow_nodes.lock() = directives.slow_nodes;
     }
 
@@ -57,6 +59,11 @@ impl Monitoring {
 impl Session {
     pub(crate) fn monitoring(&self) -> &Monitoring {
         &self.shared.monitoring
+    }
+
+    /// Whether the masters' disks are nearly full. A program must then learn of a refusal from the call itself.
+    pub fn masters_are_low_on_space(&self) -> bool {
+        self.monitoring().is_low_on_space.load(Ordering::Relaxed)
     }
 
     /// Whether opens are audited and the leader lags behind. An open then waits for it, which bounds the

@@ -70,6 +70,7 @@ impl Monitor {
         let directives = Directives {
             report_activity: self.watchers.is_recent(self.namespace.now()),
             report_opens: self.master.settings.audit.enabled && read::state(&*kv)?.open_directories > 0,
+            is_low_on_space: self.master.node.is_low_on_disk_space(),
             slow_nodes: self
                 .namespace
                 .chunks

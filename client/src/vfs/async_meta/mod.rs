@@ -671,7 +671,7 @@ impl ClientState {
 
     /// Whether this user's operations may be asynchronous at all.
     fn allows_async(&self, cred: &Cred) -> bool {
-        !self.config.sync_names && !self.is_squashed(cred)
+        !self.config.sync_names && !self.is_squashed(cred) && !self.session.masters_are_low_on_space()
     }
 
     /// Whether root squashing or a user identity changes this credential at the master.

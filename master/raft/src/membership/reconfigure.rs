@@ -412,6 +412,14 @@ impl Node {
         self.shared.disk_reserve.level() == SpaceLevel::Plenty
     }
 
+    /// Whether mutations may soon be refused for lack of disk space.
+    pub fn is_low_on_disk_space(&self) -> bool {
+        /// More than the log grows while clients learn of it and finish what they have acknowledged.
+        const MARGIN: u64 = 64 << 20;
+
+        self.shared.disk_reserve.spare.load(Ordering::Relaxed) < MARGIN || !self.full_voters().is_empty()
+    }
+
     /// The voters that lacked disk space when this leader last asked.
     pub fn full_voters(&self) -> Vec<u64> {
         self.shared.full_voters.lock().clone()
