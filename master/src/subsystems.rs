@@ -79,7 +79,7 @@ impl Term for Subsystems {
         let cluster = load_or_init_cluster(master).await?;
         keyring::begin_term(master).await?;
         migration::run(master, number).await?;
-        keyring::encrypt_if_new(master, &cluster).await?;
+        keyring::encrypt_at_start(master, &cluster).await?;
         compact::release_all(master)
             .await
             .map_err(|error| error.during("abandoning the compactions of the previous leader"))?;
@@ -182,6 +182,7 @@ impl Term for Subsystems {
         });
         jobs.spawn(MembershipKeeper(Arc::clone(&self.leader)));
         jobs.spawn(LevelSurvey(Arc::clone(&self.leader)));
+        jobs.spawn(keyring::EncryptionSetting(Arc::clone(&self.leader)));
         jobs.spawn(HoldExpiry(Arc::clone(&self.backups)));
         crate::backup::automatic::run::spawn_job(&self.backups, jobs);
         crate::relief::spawn_job(&self.namespace, &self.backups, jobs);

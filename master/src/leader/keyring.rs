@@ -1,8 +1,10 @@
 //! The leader's part in key management: it builds each new keyring, and first makes sure that every master
 //! can unwrap it.
 
-use super::LeaderResult;
 use super::context::MasterContext;
+use super::job::{PeriodicJob, Progress};
+use super::state::LeaderState;
+use super::{LeaderError, LeaderResult};
 use crate::encryption::{Fingerprint, KeyError, KeyStore, WrappingKey, random_key};
 use crate::raft::Node;
 use crate::state::keyring;
@@ -11,6 +13,7 @@ use dfs_proto::limits::PROOF_MS;
 use dfs_proto::v1::admin_client::AdminClient;
 use dfs_proto::v1::{self, CheckWrappingKeyRequest, ErrorCode, KeyringRow, Timestamp, WrappedKey, system};
 use dfs_transport::rpc::{self, Tuning};
+use std::sync::Arc;
 use std::time::Duration;
 use tonic::Status;
 
@@ -76,23 +79,51 @@ pub async fn begin_term(master: &MasterContext) -> LeaderResult {
     Ok(())
 }
 
-/// Creates the first data key of a new cluster with `encrypt = true`.
-pub async fn encrypt_if_new(master: &MasterContext, cluster: &v1::ClusterRow) -> LeaderResult {
-    if !master.keys.config.encrypt || cluster.data_key != 0 {
-        return Ok(());
+/// Creates the first data key of a cluster with `encrypt = true`, before the leader serves.
+pub async fn encrypt_at_start(master: &MasterContext, cluster: &v1::ClusterRow) -> LeaderResult {
+    // The other masters of a new cluster may not have started yet.
+    let is_new = cluster.next_chunk <= 1;
+    match encrypt_if_set(master, !is_new).await {
+        // An existing cluster must serve while its masters get the key one by one.
+        Err(LeaderError::Failed(_)) if !is_new => Ok(()),
+        result => result,
+    }
+}
+
+/// The job that enables encryption as soon as every master has the wrapping key.
+pub struct EncryptionSetting(pub Arc<LeaderState>);
+
+impl PeriodicJob for EncryptionSetting {
+    const NAME: &'static str = "encryption-setting";
+    const ACTIVITY: &'static str = "enabling encryption for encrypt = true";
+    const TICK: Duration = Duration::from_secs(5);
+
+    fn progress(&self) -> Progress {
+        Progress::default()
     }
 
-    if cluster.next_chunk > 1 {
-        tracing::warn!(
-            "encrypt = true applies to new clusters only, and this one is not encrypted: run `dfs keys \
-             enable`"
-        );
+    async fn pass(&mut self) -> LeaderResult {
+        // No master may be added between the check of the masters and the change.
+        let _changing = self.0.upgrades.changing.lock().await;
+        encrypt_if_set(&self.0.master, true).await
+    }
+}
+
+/// The chunk scanner then seals and rewrites the plain chunks.
+async fn encrypt_if_set(master: &MasterContext, checks_masters: bool) -> LeaderResult {
+    if !master.keys.config.encrypt || master.cluster()?.data_key != 0 {
         return Ok(());
     }
 
     let key = newest_wrapping_key(master).await.map_err(FsError::from)?;
+    if checks_masters {
+        check_masters(master, key.fingerprint()).await.map_err(FsError::from)?;
+    }
+
     let op = successor(master, KeyringRow::default(), &key, true).map_err(FsError::from)?;
-    master.system(op).await.map(drop)
+    master.system(op).await?;
+    tracing::info!(wrapping_key = %key.fingerprint(), "encryption is enabled: keep a copy of the wrapping key");
+    Ok(())
 }
 
 /// The first wrapping key that this master's settings give now.

@@ -121,6 +121,19 @@ def test_a_wrapping_key_alone_does_not_enable_encryption(cluster):
     cluster.refused(1, "not encrypted", "keys", "rotate")
 
 
+def test_the_setting_encrypts_a_cluster_that_has_data(sandbox, key_file):
+    cluster = Cluster(sandbox, masters=3, chunkds=1, settings={"compact_after_s": 0}).up()
+    write_synced(cluster.mount() / "old", marked_lines(BEFORE, 10))
+
+    for master in cluster.masters:
+        assert not cluster.json("keys", "ls")["encrypted"]
+        cluster.configure(master, {"wrapping_key_file": key_file, "encrypt": True})
+        cluster.restart(master)
+
+    cluster.wait_for("it is encrypted", lambda: cluster.json("keys", "ls")["encrypted"])
+    cluster.wait_all_under_key(1)
+
+
 def test_running_mounts_switch_over_and_plain_data_is_rewritten(cluster):
     samples = Samples(cluster)
     # This mount is idle during the switch, and then still has unencrypted chunks in its pool.
