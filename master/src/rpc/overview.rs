@@ -32,6 +32,7 @@ pub(super) fn collect(term: &Subsystems, request: OverviewRequest) -> Result<Ove
     let backups = crate::backup::automatic::status::collect(&term.chunks)?;
     warnings.extend(Concern::Backups, (!backups.warning.is_empty()).then(|| backups.warning.clone()));
     overview.backups = Some(backups);
+    overview.is_backup_overdue = crate::backup::automatic::status::is_overdue(&term.chunks)?;
 
     warnings.extend(Concern::Space, crate::space::report::nearly_full(&term.chunks));
     warnings.extend(Concern::Allowances, crate::space::report::allowance_warning(&term.chunks));

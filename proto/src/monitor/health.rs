@@ -51,6 +51,16 @@ pub fn diagnose(overview: &OverviewReply) -> Vec<Problem> {
 
     let mut found: Vec<_> =
         overview.status.iter().flat_map(diagnose_status).chain(describe(counts)).collect();
+
+    let degraded = |concern, text: &str| Problem { health: Health::Degraded, concern, text: text.to_owned() };
+    if overview.is_backup_overdue {
+        found.push(degraded(Concern::Backups, "no recent backup"));
+    }
+    // Its counts of lost and damaged chunks are too low until then.
+    if overview.concerns().any(|concern| concern == Concern::IncompleteScan) {
+        found.push(degraded(Concern::IncompleteScan, "the new leader has not examined all chunks yet"));
+    }
+
     found.sort_by_key(|problem| problem.health != Health::Unavailable);
     found
 }
@@ -142,6 +152,16 @@ fn describe(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_cluster_is_not_healthy_without_backups_or_before_it_is_examined() {
+        let overdue = OverviewReply { is_backup_overdue: true, ..OverviewReply::default() };
+        let unexamined =
+            OverviewReply { concerns: vec![Concern::IncompleteScan.into()], ..OverviewReply::default() };
+        let counts =
+            [OverviewReply::default(), overdue, unexamined].map(|overview| diagnose(&overview).len());
+        assert_eq!(counts, [0, 1, 1]);
+    }
 
     #[test]
     fn a_voter_that_is_far_behind_degrades_the_cluster() {

@@ -1,6 +1,6 @@
 //! Reads the situation of the automatic backups, for the jobs and for `dfs status`.
 
-use super::plan::{Daemon, Situation};
+use super::plan::{Daemon, Gap, Situation};
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::placement::Health;
 use crate::encryption::WrappingKey;
@@ -93,6 +93,13 @@ fn newest_other_ms(kv: &dyn state::Kv) -> LeaderResult<Option<u64>> {
     let tiers = state::forms::tiers::read(kv)?.tiers;
     let tiered = tiers.iter().flat_map(|tier| backup_dates::dated(tier).backups);
     Ok(tiered.filter(|one| one.chunk_bound.is_some()).map(|one| one.taken_ms).chain(explicit).max())
+}
+
+/// Whether the schedule has failed to make a backup in time.
+pub fn is_overdue(manager: &ChunkManager) -> LeaderResult<bool> {
+    let situation = situation(manager)?;
+    let gap = situation.gap(newest_other_ms(&*manager.kv())?);
+    Ok(!situation.every.is_zero() && matches!(gap, Some(Gap::NoneRecent)))
 }
 
 pub fn collect(manager: &ChunkManager) -> LeaderResult<BackupsStatus> {
