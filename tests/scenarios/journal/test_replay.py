@@ -8,13 +8,14 @@ import subprocess
 import pytest
 
 from harness import calls
-from harness.basics import detach, freeze, has_ended, run, wait_for
+from harness.basics import detach, freeze, has_ended, mounted, run, wait_for
 from harness.local import frozen
 
 from . import programs, segments
 from .conftest import DAEMON, MASTER
 from .programs import SECOND, SECRET
 
+LONGER_THAN_A_SOFT_MOUNT_WAITS_S = 65
 COPIED = {
     "overwritten": b"new\n",
     "dir/a": SECRET,
@@ -51,6 +52,22 @@ def test_the_next_mount_has_everything(cluster, machine, outage, is_late):
     check_copied(machine, name)
     assert not machine.segments()
     cluster.fsck()
+
+
+def test_a_new_mount_shows_nothing_until_its_journal_is_replayed(cluster, machine):
+    machine.mount()
+    name = machine.leave_unstored(DAEMON)
+    machine.crash()
+
+    with (cluster.logs / "next.log").open("w") as log:
+        subprocess.Popen(["dfs-mount", "--foreground", machine.top], stderr=log)
+    wait_for("it is mounted", lambda: mounted(machine.top))
+    machine.program.begin(os.listdir, machine.top / name)
+    assert not machine.program.has_returned(LONGER_THAN_A_SOFT_MOUNT_WAITS_S)
+
+    machine.continue_server()
+    machine.program.result()
+    check_copied(machine, name)
 
 
 @pytest.mark.parametrize("server", [DAEMON, MASTER])

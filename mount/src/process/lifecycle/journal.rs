@@ -4,12 +4,8 @@
 use super::{MountProcess, ShutdownRequests, is_root};
 use crate::process::options::Options;
 use dfs_client::JournalConfig;
-use dfs_proto::{InodeNo, limits};
+use dfs_proto::InodeNo;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
-
-/// A new mount may be needed to end the trouble that holds a replay up, so it then serves meanwhile.
-const REPLAY_WAIT: Duration = Duration::from_millis(limits::OPERATION_MS);
 
 /// The default places, the best first. Root's does not depend on `HOME`, which differs between a unit, fstab
 /// and sudo.
@@ -43,7 +39,8 @@ impl MountProcess {
         });
     }
 
-    /// For a new mount. Programs wait meanwhile, so they find the files that they have closed.
+    /// For a new mount. Programs wait meanwhile, so they find the files that they have closed. Only a soft
+    /// mount limits that wait.
     pub(super) fn replay_before_serving(&self) {
         let replay = self.runtime.spawn(self.client.replay_journals(None));
         // The mount's own listener gets the same signals.
@@ -55,11 +52,18 @@ impl MountProcess {
             }
         };
 
+        let timeout = async {
+            match self.config.operation_timeout {
+                Some(timeout) => tokio::time::sleep(timeout).await,
+                None => std::future::pending().await,
+            }
+        };
+
         self.runtime.block_on(async {
             tokio::select! {
                 _ = replay => {}
                 () = is_stopped => {}
-                () = tokio::time::sleep(REPLAY_WAIT) => {
+                () = timeout => {
                     tracing::error!("a journal is still being replayed: its files are missing or empty until then");
                 }
             }
