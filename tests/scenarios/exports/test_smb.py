@@ -11,7 +11,7 @@ import pytest
 from harness.basics import MIB, run, size, wait_for
 from harness.calls import EXCLUSIVE, can_lock, lock, sync
 
-from .smb import LOCK_NOT_GRANTED, UNLOCK, Samba, SmbError
+from .smb import LOCK_NOT_GRANTED, PASSWORD, UNLOCK, USER, Samba, SmbError
 
 pytestmark = pytest.mark.needs("smbd", "smbclient")
 
@@ -19,6 +19,11 @@ pytestmark = pytest.mark.needs("smbd", "smbclient")
 @pytest.fixture
 def samba(sandbox):
     return Samba(sandbox).start_server()
+
+
+def test_a_client_that_does_not_ask_gets_encryption(samba):
+    client = run("smbclient", "//127.0.0.1/share", f"-U{USER}%{PASSWORD}", "--debuglevel=5", "-c", "ls")
+    assert "Decrypted SMB2 message" in client.stderr + client.stdout
 
 
 def test_data_is_right_in_both_directions(samba):
