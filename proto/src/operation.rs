@@ -364,8 +364,8 @@ impl<'a> Description<'a> {
 }
 
 impl system::Op {
-    /// The description of a command that the leader issues. A full disk refuses only audit records and new
-    /// share links: the others free space or keep the cluster running.
+    /// The description of a command that the leader issues. A full disk refuses only audit records, new share
+    /// links and adoptions: the others free space or keep the cluster running.
     #[must_use]
     pub fn describe(&self) -> Execution {
         let feature = |level, name| Some(Feature { level, name });
@@ -409,7 +409,8 @@ impl system::Op {
                 (Cost::ManyRows, feature(FeatureLevel::V7, "a history allowance"))
             }
             Self::TreeStep(v1::TreeStep { op: Some(v1::tree_step::Op::Adopt(_)) }) => {
-                (Cost::ManyRows, feature(FeatureLevel::V8, "the settings of a moved directory"))
+                let feature = feature(FeatureLevel::V8, "the settings of a moved directory");
+                return Execution { cost: Cost::ManyRows, feature, ..SMALL };
             }
             Self::SetTime(_) => (Cost::ManyRows, feature(FeatureLevel::V7, "a step of the cluster time")),
             Self::TreeStep(_) => (Cost::ManyRows, feature(FeatureLevel::V4, crate::tree::FEATURE)),

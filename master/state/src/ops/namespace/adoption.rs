@@ -21,6 +21,7 @@ use crate::usage::Directories;
 use crate::{cluster_row, write_quorum};
 use dfs_proto::v1::{Adopt, Attr, ClusterRow, DentryRow};
 use dfs_proto::{FeatureLevel, InodeNo};
+use std::collections::BTreeSet;
 use std::io;
 
 /// The entries of one step. Below deep directories there are fewer, because a version records its ancestors.
@@ -50,7 +51,9 @@ fn raised(cluster: &ClusterRow, inode: &Inode, dir: &Attr) -> Option<Attr> {
     let quorum =
         |of: &Attr| write_quorum::required(of.min_replicas, replication_factor::of(cluster, of), usize::MAX);
     if quorum(&attr) < quorum(dir) {
-        attr.min_replicas = dir.min_replicas;
+        // The masters' own setting, for which 0 stands, may be below that of the inode.
+        let explicit = u32::try_from(quorum(dir)).unwrap_or(u32::MAX);
+        attr.min_replicas = if attr.min_replicas == 0 { dir.min_replicas } else { explicit };
     }
     (attr != inode.attr).then_some(attr)
 }
@@ -170,7 +173,13 @@ pub fn next_step(kv: &dyn Kv, after: u64) -> io::Result<Option<Adopt>> {
 /// Stops before an entry that would change although clients may cache it: the leader's next step has it.
 pub(crate) fn step(s: &mut ApplyContext<'_>, op: &Adopt) -> io::Result<()> {
     let top = InodeNo(op.top);
+    let mut listed = BTreeSet::new();
     for page in next_pages(&s.tx, &mut s.directories, top)? {
+        // After a second move its walk begins again, with settings that are higher than the page's.
+        if listed.contains(&page.row) {
+            continue;
+        }
+
         for (entry, ino) in page.entries {
             let Some(mut inode) = s.tx.find_inode(ino)? else { continue };
             if let Some(attr) = raised(&s.cluster, &inode, &page.dir) {
@@ -185,6 +194,7 @@ pub(crate) fn step(s: &mut ApplyContext<'_>, op: &Adopt) -> io::Result<()> {
 
             if inode.is_dir() && inode.attr.size > 0 {
                 s.tx.put(key(top, ino), Vec::new());
+                listed.insert(key(top, ino));
             }
             s.tx.put(page.row.clone(), entry);
         }

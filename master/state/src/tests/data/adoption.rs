@@ -113,6 +113,35 @@ fn entries_that_are_renamed_past_the_cursor_are_not_missed() {
 }
 
 #[test]
+fn a_second_move_during_the_walk_reaches_every_entry() {
+    for steps in 0..6 {
+        let site = Site::new();
+        let w = &site.w;
+        let all = site.tree(1);
+        let safer = w.make(&root(), ROOT, "safer", Kind::Dir, 0o755).unwrap().ino;
+        w.change_tree(safer, Change::SetVersions(9)).unwrap();
+
+        site.move_tree();
+        (0..steps).for_each(|_| _ = site.step());
+        w.rename(&root(), (site.kept, "tree"), (safer, "tree"), "").unwrap();
+        site.finish();
+        assert!(all.iter().all(|ino| site.protection(*ino) == (9, 0)), "after {steps} steps");
+    }
+}
+
+#[test]
+fn a_files_own_quorum_does_not_give_way_to_the_masters_setting() {
+    let site = Site::new();
+    let w = &site.w;
+    let file = site.file(ROOT, "file");
+    w.set_attr(&root(), v1::SetAttr { ino: file, min_replicas: Some(2), ..Default::default() }).unwrap();
+    w.set_attr(&root(), v1::SetAttr { ino: site.kept, replicas: Some(5), ..Default::default() }).unwrap();
+
+    let moved = w.rename(&root(), (ROOT, "file"), (site.kept, "file"), "").unwrap().moved.unwrap();
+    assert_eq!((moved.replicas, moved.min_replicas), (5, 3));
+}
+
+#[test]
 fn a_tree_may_be_removed_before_it_is_adopted() {
     let site = Site::new();
     let all = site.tree(0);
