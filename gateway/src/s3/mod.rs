@@ -38,7 +38,7 @@ mod versions;
 
 pub use bucket::{check_removable, refuse_bucket_file};
 pub use lifecycle::sweep;
-pub use lock::DefaultRetention;
+pub use lock::store_retained;
 
 use crate::Gateway;
 use crate::http::{self, Refusal, Request, Response};

@@ -29,7 +29,7 @@ pub use locks::LockTable;
 
 use crate::files::{self, found};
 use crate::http::{self, Failure, Request, Response, text_header};
-use crate::s3::DefaultRetention;
+use crate::s3::store_retained;
 use crate::tenants::{Caller, Tenant};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -115,11 +115,19 @@ async fn serve(caller: &Caller, mut request: Request) -> Result<Response, Failur
     share.check_request(&path, &mut request).await?;
 
     match request.method().as_str() {
-        "PUT" => store(caller, &share.tenant, &path, Box::pin(share.put(fs_path(&path), request))).await,
+        "PUT" => {
+            let tenant = Arc::clone(&share.tenant);
+            let to = path.clone();
+            store(caller, tenant, &to, Box::pin(async move { share.put(fs_path(&path), request).await })).await
+        }
         "COPY" | "MOVE" => {
             let to = transfer::parse_destination(request.headers(), &path)?;
-            let transfer = share.clone().transfer(path, request.into_parts().0);
-            store(caller, &share.tenant, &to, Box::pin(transfer)).await
+            let is_shallow = request.method() == "COPY" && text_header(request.headers(), "depth") == Some("0");
+            let stores_no_file = is_shallow && share.fs.inode(fs_path(&path)).await.is_ok_and(|top| top.is_dir());
+
+            let tenant = Arc::clone(&share.tenant);
+            let transfer = Box::pin(share.transfer(path, request.into_parts().0));
+            if stores_no_file { transfer.await } else { store(caller, tenant, &to, transfer).await }
         }
         // Some clients delete a tree file by file, which must not count as one removal each.
         "DELETE" if share.fs.inode(fs_path(&path)).await.is_ok_and(|inode| inode.is_dir()) => {
@@ -135,19 +143,13 @@ async fn serve(caller: &Caller, mut request: Request) -> Result<Response, Failur
 /// Runs a request that stores something at a path.
 async fn store(
     caller: &Caller,
-    tenant: &Tenant,
+    tenant: Arc<Tenant>,
     path: &DavPath,
-    request: BoxFuture<'_, Result<Response, Failure>>,
+    request: BoxFuture<'static, Result<Response, Failure>>,
 ) -> Result<Response, Failure> {
-    let retention = DefaultRetention::at(&caller.gateway, tenant, fs_path(path)).await?;
-    let response = request.await?;
-
-    if let Some(retention) = retention
-        && response.status().is_success()
-    {
-        retention.apply(fs_path(path)).await?;
-    }
-    Ok(response)
+    let paths = vec![fs_path(path).to_vec()];
+    let has_stored = |response: &Response| response.status().is_success();
+    store_retained(Arc::clone(&caller.gateway), tenant, paths, request, has_stored).await
 }
 
 /// The response to a request that has stored a resource.

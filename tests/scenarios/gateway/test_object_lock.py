@@ -14,11 +14,11 @@ from harness.calls import write_synced
 from .site import Bucket, User, fails, start_site
 
 
-def locker(site, *options, limit="1GiB", path="/"):
+def locker(site, *options, limit="1GiB", retention="30d", path="/"):
     name = f"locker-{os.urandom(4).hex()}"
     site.top.chmod(0o1777)
     user = User(site, name, "--user", "1001:1001", "--path", path)
-    site.dfs("access", "lock", name, "--max-retention", "30d", "--max-bytes", limit, *options)
+    site.dfs("access", "lock", name, "--max-retention", retention, "--max-bytes", limit, *options)
     return user
 
 
@@ -143,6 +143,7 @@ def test_an_identity_that_cannot_lock_stores_nothing_under_a_default_retention(s
 
     assert admin.dav("PUT", f"/{bucket.name}/file", b"data").status == 403
     assert inside.dav("PUT", "/file", b"data").status == 403
+    assert locker(site, retention="1h").dav("PUT", f"/{bucket.name}/file", b"data").status == 403
     assert bucket.names() == []
 
 

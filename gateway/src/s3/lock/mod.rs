@@ -4,7 +4,7 @@
 mod defaults;
 mod other_protocols;
 
-pub use other_protocols::DefaultRetention;
+pub use other_protocols::store_retained;
 
 use super::bucket::Bucket;
 use super::errors::{Result, refuse};
