@@ -52,6 +52,7 @@ pub(super) fn collect(term: &Subsystems, request: OverviewRequest) -> Result<Ove
         status.sessions.extend(dormant);
     }
 
+    overview.is_encryption_pending = term.leader.master.keys.config.encrypt && term.chunks.current_key() == 0;
     overview.is_tiering_advancing = crate::chunks::tiers::health::is_tiering_advancing(&term.chunks);
     overview.claim_warnings =
         super::storage::claim_warnings(term).map_err(|error| Status::internal(error.to_string()))?;

@@ -56,6 +56,9 @@ pub fn diagnose(overview: &OverviewReply) -> Vec<Problem> {
     if overview.is_backup_overdue {
         found.push(degraded(Concern::Backups, "no recent backup"));
     }
+    if overview.is_encryption_pending {
+        found.push(degraded(Concern::KeyFiles, "not encrypted yet: a master is down or lacks the wrapping key"));
+    }
     // Its counts of lost and damaged chunks are too low until then.
     if overview.concerns().any(|concern| concern == Concern::IncompleteScan) {
         found.push(degraded(Concern::IncompleteScan, "the new leader has not examined all chunks yet"));

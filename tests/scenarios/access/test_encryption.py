@@ -127,6 +127,9 @@ def test_the_setting_encrypts_a_cluster_that_has_data(sandbox, key_file):
 
     for master in cluster.masters:
         assert not cluster.json("keys", "ls")["encrypted"]
+        is_asked_for = cluster.leader() < master
+        assert ("not encrypted yet" in cluster.dfs("health", check=False).stdout) == is_asked_for
+
         cluster.configure(master, {"wrapping_key_file": key_file, "encrypt": True})
         cluster.restart(master)
 
