@@ -11,6 +11,9 @@
 //!
 //! This library serves the program `dfs-gateway` and the fuzz targets. It is not a stable interface.
 
+// The proof that a request's future is `Send` descends through the whole write path of the client.
+#![recursion_limit = "256"]
+
 mod attributes;
 mod certificate;
 mod config;
