@@ -24,7 +24,9 @@ call "$CONSOLE/api/files?path=/my%20notes"
 
 * POST takes its parameters as a form, GET and PUT in the query. POST and PUT need the header `X-DFS-Console`.
 * With the header `X-DFS-Identity: NAME`, a call gets status 412 if the session is another identity's.
-* A boolean is on if it is present, unless its value is `false`, `0`, `no` or `off`.
+* A call gets status 400, and does nothing, if a parameter is unknown, is in the wrong place, or is repeated
+  without being an array. Only the address of a share link may have further parameters.
+* A boolean is `true`, `1`, `yes`, `on` or without a value; or else `false`, `0`, `no` or `off`.
 * A name need not be UTF-8, so the `path` of an entry is percent-encoded. Send it back as it is.
 * Sizes are in bytes, and points in time in milliseconds since 1970.
 * A failure has a status from 400 on, and one line of text with the cause. With status 503 the call may have

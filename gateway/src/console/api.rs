@@ -1,22 +1,66 @@
-//! The route table. Adding a route also describes it in OpenAPI, from the types of its handler.
+//! The route table. Adding a route also describes it in OpenAPI, and fixes the parameters that it accepts,
+//! both from the types of its handler.
 
 use super::messages::{Form, Json};
-use super::request::Request;
+use super::request::{Expected, Request};
 use super::user::User;
-use crate::http::{Failure, Response};
+use crate::http::{Failure, Parameters, Response};
+use axum::extract::{FromRequestParts, State};
 use axum::handler::Handler;
+use axum::middleware::map_request_with_state;
 use axum::{Extension, Router, routing};
-use hyper::{HeaderMap, Method};
+use hyper::http::request::Parts;
+use hyper::{HeaderMap, Method, header};
 use schemars::generate::SchemaSettings;
-use schemars::{JsonSchema, Schema, SchemaGenerator};
+use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Map, Value, json};
+use std::sync::Arc;
 
 /// What a handler's arguments say about its call.
 #[derive(Default)]
 pub struct Inputs {
     pub needs_session: bool,
-    parameters: Vec<(&'static str, &'static str, Schema)>,
+    /// The query is that of a share link, to which mail programs and sites add their own parameters.
+    pub has_link_query: bool,
+    parameters: Expected,
     takes_bytes: bool,
+}
+
+impl Inputs {
+    fn check(&self, head: &Parts) -> Result<(), Failure> {
+        let parameters: &Parameters = head.extensions.get().expect("set before routing");
+        let has_body = head.headers.contains_key(header::TRANSFER_ENCODING)
+            || head.headers.get(header::CONTENT_LENGTH).is_some_and(|length| length != "0");
+
+        if head.method == Method::POST {
+            let query = Parameters::of_query(&head.uri).0;
+            let adds_to_form = !query.is_empty() && query != parameters.0;
+            if adds_to_form && !self.has_link_query {
+                return Err(Failure::bad_request("A POST takes its parameters as a form, not in the query."));
+            }
+        } else if self.has_link_query {
+            return Ok(());
+        } else if has_body && !self.takes_bytes {
+            return Err(Failure::bad_request("This call takes its parameters in the query, and no body."));
+        }
+        self.parameters.check(parameters)
+    }
+}
+
+/// Refuses a request with anything that its handler would ignore. A missing session is reported first.
+async fn admit(
+    State(inputs): State<Arc<Inputs>>,
+    request: axum::extract::Request,
+) -> Result<axum::extract::Request, Failure> {
+    let (mut head, body) = request.into_parts();
+    let Err(refusal) = inputs.check(&head) else {
+        return Ok(hyper::Request::from_parts(head, body));
+    };
+
+    if inputs.needs_session {
+        User::from_request_parts(&mut head, &()).await?;
+    }
+    Err(refusal)
 }
 
 /// An argument of a handler.
@@ -36,7 +80,7 @@ impl Argument for User {
 
 impl<T: Request> Argument for Form<T> {
     fn describe(inputs: &mut Inputs) {
-        inputs.parameters.extend(T::parameters());
+        inputs.parameters.0.extend(T::parameters());
     }
 }
 
@@ -115,7 +159,9 @@ macro_rules! methods {
         {
             let content = <H as Signature<A>>::Output::content(&mut self.schemas);
             self.describe(stringify!($method), path, summary, H::inputs(), &content);
-            self.router = self.router.route(path, routing::$method(handler));
+
+            let check = map_request_with_state(Arc::new(H::inputs()), admit);
+            self.router = self.router.route(path, routing::$method(handler).route_layer(check));
             self
         }
     )*};
@@ -157,7 +203,7 @@ impl Api {
             },
         });
 
-        let parameters = inputs.parameters.into_iter().map(|(name, description, mut schema)| {
+        let parameters = inputs.parameters.0.into_iter().map(|(name, description, mut schema)| {
             schema.insert("description".into(), description.trim().into());
             (name.to_owned(), schema.to_value())
         });

@@ -4,7 +4,8 @@
 //!
 //! 1. Unless it is a GET or a HEAD, it must come from the console's own page ([`check_origin`]).
 //! 2. Its parameters are read: from the body of a POST, and otherwise from the query.
-//! 3. [`api()`] selects a handler. One that takes a [`User`] runs only with a valid session.
+//! 3. [`api()`] selects a handler. One that takes a [`User`] runs only with a valid session, and none runs
+//!    with a parameter that it does not declare.
 //! 4. The handler acts as that user, so the masters decide what it may do.
 //!
 //! No user's text is ever put into HTML here. The page's scripts insert it only as text nodes.

@@ -1,12 +1,56 @@
 //! Requests. One declaration gives a request its parser and its part of the OpenAPI description.
 //!
-//! An invalid value stays in its [`Field`] until the handler uses it, so the handler decides whether a
+//! [`Expected`] refuses whatever no field would read. An invalid value stays in its [`Field`] until the handler uses it, so the handler decides whether a
 //! missing file or role is reported first.
 
-use crate::http::{Field, Parameters};
+use crate::http::{Failure, Field, Parameters};
 use dfs_client::v1::ErasurePolicy;
 use s3s::StdError;
 use schemars::{Schema, json_schema};
+
+const ON: [&str; 5] = ["", "true", "1", "yes", "on"];
+const OFF: [&str; 4] = ["false", "0", "no", "off"];
+/// How many characters of an unknown name a refusal repeats.
+const SHOWN_NAME_MAX: usize = 40;
+
+/// The name, the description and the schema of each parameter of a call.
+#[derive(Default)]
+pub struct Expected(pub Vec<(&'static str, &'static str, Schema)>);
+
+impl Expected {
+    /// A parameter that was ignored could be a restriction, such as a misspelt `password`.
+    pub fn check(&self, form: &Parameters) -> Result<(), Failure> {
+        let mut seen = Vec::new();
+        for (name, _) in &form.0 {
+            let Some((_, _, schema)) = self.0.iter().find(|(known, ..)| known == name) else {
+                return Err(self.refuse_unknown(name));
+            };
+            let kind = schema.get("type").and_then(|kind| kind.as_str());
+            if kind == Some("array") {
+                continue;
+            }
+
+            if seen.contains(&name) {
+                return Err(Failure::bad_request(format!("{name}: it was given more than once")));
+            }
+            seen.push(name);
+
+            let is_any_of =
+                |words: &[&str]| words.iter().any(|word| word.eq_ignore_ascii_case(form.text(name)));
+            if kind == Some("boolean") && !is_any_of(&ON) && !is_any_of(&OFF) {
+                return Err(Failure::bad_request(format!("{name}: expected `true` or `false`")));
+            }
+        }
+        Ok(())
+    }
+
+    fn refuse_unknown(&self, name: &str) -> Failure {
+        let names: Vec<_> = self.0.iter().map(|(name, ..)| *name).collect();
+        let known = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+        let shown: String = name.chars().take(SHOWN_NAME_MAX).collect();
+        Failure::bad_request(format!("There is no parameter {shown:?}. This call takes {known}."))
+    }
+}
 
 /// The type of a request's field.
 pub trait Parameter {
@@ -92,7 +136,7 @@ impl Parameter for String {
 /// A flag needs no value, but generated clients send `false` for one that is off.
 impl Parameter for bool {
     fn read(form: &Parameters, name: &'static str) -> Self {
-        form.has(name) && !["false", "0", "no", "off"].contains(&&*form.text(name).to_ascii_lowercase())
+        form.has(name) && !OFF.contains(&&*form.text(name).to_ascii_lowercase())
     }
 
     fn schema() -> Schema {
@@ -167,6 +211,23 @@ mod tests {
         let is_on = |form| bool::read(&Parameters::parse(form), "admin");
         assert!(["admin", "admin=on", "admin=true", "admin=1"].into_iter().all(is_on));
         assert!(!["", "admin=false", "admin=False", "admin=0"].into_iter().any(is_on));
+    }
+
+    #[test]
+    fn whatever_would_be_ignored_is_refused() {
+        let expected = Expected(vec![
+            ("a", "", String::schema()),
+            ("b", "", bool::schema()),
+            ("c", "", Vec::<Vec<u8>>::schema()),
+        ]);
+        let is_accepted = |form| expected.check(&Parameters::parse(form)).is_ok();
+
+        for form in ["", "a=1&b&c=1&c=2", "b=True", "b=OFF"] {
+            assert!(is_accepted(form), "{form}");
+        }
+        for form in ["A=1", "d", "=1", "a=1&a=1", "b&b=0", "b=flase", "b=2", "b=%FF", r#"{"a":1}"#] {
+            assert!(!is_accepted(form), "{form}");
+        }
     }
 
     #[test]

@@ -25,7 +25,7 @@ request! {
     pub struct ListRequest {
         /// The folder.
         path: Vec<u8>,
-        /// `size` or `modified`. Otherwise the names are in natural order.
+        /// `name`, `size` or `modified`. By default the names are in natural order.
         sort: String,
         /// Reverses the order.
         descending: bool,
@@ -97,6 +97,10 @@ impl ListRequest {
 pub async fn list(user: User, Form(mut request): Form<ListRequest>) -> Reply<Listing> {
     let dir = find(&user.fs, &request.path).await?;
     let offset = std::mem::replace(&mut request.offset, Ok(None))?.unwrap_or(0);
+    if !matches!(&*request.sort, "" | "name" | "size" | "modified") {
+        return Err(http::Failure::bad_request("sort: expected `name`, `size` or `modified`"));
+    }
+
     let after = Position::parse(&request.after);
     if after.is_none() && !request.after.is_empty() {
         return Err(http::Failure::bad_request("after: expected the `next` of a page"));

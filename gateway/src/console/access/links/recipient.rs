@@ -4,7 +4,7 @@ use super::address::{Address, Binding, LinkQuery};
 use super::page::Obstacle;
 use super::passwords::Verdict;
 use super::target::{self, LinkProblem, Target};
-use crate::console::api::Argument;
+use crate::console::api::{Argument, Inputs};
 use crate::console::messages::Form;
 use crate::console::request::request;
 use crate::console::{content, session};
@@ -18,7 +18,12 @@ use dfs_proto::access::access_key::Grant;
 use hyper::{HeaderMap, StatusCode, Uri, header};
 use std::sync::Arc;
 
-impl Argument for Uri {}
+/// Only a link's handlers take the address.
+impl Argument for Uri {
+    fn describe(inputs: &mut Inputs) {
+        inputs.has_link_query = true;
+    }
+}
 
 request! {
     pub struct PasswordForm {
@@ -38,6 +43,7 @@ fn basic_password(headers: &HeaderMap) -> Option<Vec<u8>> {
 pub async fn get(
     Extension(caller): Extension<Arc<Caller>>,
     Form(query): Form<LinkQuery>,
+    _: Uri,
     headers: HeaderMap,
 ) -> Response {
     let password = basic_password(&headers).unwrap_or_default();
