@@ -1,10 +1,14 @@
 //! The folder of a new identity. It is created if it is missing, and handed over only if it is nobody's.
+//! Either makes it private, unless a default ACL says who shares it.
 
 use crate::console::messages::text;
 use crate::files::{self, found};
 use crate::http::{Failure, explain};
 use dfs_client::v1::SetAttr;
 use dfs_client::{Cred, ErrorCode, FileSystem, FsResult, Inode, InodeNo, TEMPORARY_PREFIX};
+use dfs_proto::posix::acl;
+
+const HOME_MODE: u32 = 0o700;
 
 /// Why a folder keeps its owner.
 #[derive(Debug, thiserror::Error)]
@@ -55,10 +59,14 @@ impl Folder {
         crate::console::files::check_new_path(&self.path)?;
 
         let mut dir = Vec::new();
-        for name in self.path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()) {
+        let names: Vec<_> = self.path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()).collect();
+        for (depth, name) in (1..).zip(&names) {
+            let parent = files::join(&dir, b"");
             dir = files::join(&dir, name);
             if found(self.fs.stat(&dir).await)?.is_none() {
-                files::make_dir(&self.fs, &dir).await?;
+                // A default ACL overrides the umask.
+                let mode = if depth == names.len() { HOME_MODE } else { files::DIR_MODE };
+                self.fs.inode(parent).await?.make_dir(name, !mode & 0o777).await?;
                 self.created.push(dir.clone());
             }
         }
@@ -123,7 +131,8 @@ impl Folder {
                 return Ok(Some(format!("The folder was left as it is, because {reason}.")));
             }
 
-            dir.set(SetAttr { uid: Some(uid), gid: Some(gid), ..SetAttr::default() }).await?;
+            let mode = has_default_permissions(dir).await?.then_some(HOME_MODE);
+            dir.set(SetAttr { uid: Some(uid), gid: Some(gid), mode, ..SetAttr::default() }).await?;
             report.done.push(format!("The empty folder {shown} now belongs to user {uid}:{gid}."));
             let is_ready = self.admits_uploads(dir, user).await?;
             FsResult::Ok((!is_ready).then(|| "The folder's permissions forbid it.".to_owned()))
@@ -137,6 +146,13 @@ impl Folder {
             )
         }));
     }
+}
+
+/// Whether nobody has chosen who may enter a folder.
+async fn has_default_permissions(dir: &Inode) -> FsResult<bool> {
+    Ok(dir.attr().mode & 0o7777 == files::DIR_MODE
+        && dir.xattr(acl::DEFAULT).await?.is_none()
+        && dir.xattr(acl::ACCESS).await?.is_none())
 }
 
 /// What happened besides the creation of the identity, in sentences.
