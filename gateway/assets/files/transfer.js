@@ -13,8 +13,7 @@ import { Failure, HEADERS, contentUrl, get, query, statusOf } from "../api.js";
  */
 
 const SINGLE_REQUEST_MAX = 8 << 20;
-const SAMPLES = 16;
-const SAMPLE_BYTES = 16 << 10;
+const READ_BYTES = 4 << 20;
 const RETRY_MS = 2000;
 /** For each file, without progress. */
 const RETRIES_MAX = 150;
@@ -55,28 +54,41 @@ async function put(url, data, signal, advance) {
 }
 
 /**
- * The modification time, and FNV-1a of samples. A page without HTTPS cannot use the browser's digests.
+ * A 64-bit checksum of every byte: two contents can have the same size and time, and must not continue each
+ * other's upload. A page without HTTPS cannot use the browser's digests.
  * @param {File} file
+ * @param {AbortSignal} signal
  */
-async function fingerprint(file) {
-  let hash = 0x811c9dc5;
-  for (let sample = 0; sample <= SAMPLES; sample++) {
-    const start = Math.floor(((file.size - SAMPLE_BYTES) * sample) / SAMPLES);
-    const bytes = new Uint8Array(await file.slice(start, start + SAMPLE_BYTES).arrayBuffer());
-    for (const byte of bytes) hash = Math.imul(hash ^ byte, 0x01000193);
+async function checksum(file, signal) {
+  let low = 1;
+  let high = 2;
+  for (let start = 0; start < file.size; start += READ_BYTES) {
+    signal.throwIfAborted();
+    const bytes = new Uint8Array(await file.slice(start, start + READ_BYTES).arrayBuffer());
+    const words = new Int32Array(Math.ceil(bytes.length / 4));
+    new Uint8Array(words.buffer).set(bytes);
+
+    for (let at = 0; at < words.length; at++) {
+      low = Math.imul(low ^ words[at], 0x9e3779b1);
+      low ^= low >>> 15;
+      high = Math.imul(high + low, 0x85ebca77);
+      high ^= high >>> 13;
+      low = (low + high) | 0;
+    }
   }
-  return `${file.lastModified}-${hash >>> 0}`;
+  return `${high >>> 0}-${low >>> 0}`;
 }
 
-/** @param {Transfer} transfer */
-async function attempt({ file, path, replace, signal, advance }) {
-  if (file.size <= SINGLE_REQUEST_MAX) {
-    // This fails with the cause if the file has changed on disk. The request would look like a lost link.
-    await file.slice(0, 1).arrayBuffer();
-    return put(contentUrl({ path, replace }), file, signal, advance);
-  }
+/**
+ * @param {Transfer} transfer
+ * @param {string} fingerprint empty for a file that needs one request
+ */
+async function attempt({ file, path, replace, signal, advance }, fingerprint) {
+  // This fails with the cause if the file has changed on disk. The request would look like a lost link.
+  await file.slice(0, 1).arrayBuffer();
+  if (!fingerprint) return put(contentUrl({ path, replace }), file, signal, advance);
 
-  const upload = { path, replace, size: file.size, fingerprint: await fingerprint(file) };
+  const upload = { path, replace, size: file.size, fingerprint };
   let piece = await get("upload", upload);
   while (piece.length) {
     const { offset, length } = piece;
@@ -87,6 +99,9 @@ async function attempt({ file, path, replace, signal, advance }) {
 
 /** @param {Transfer} transfer */
 export async function send(transfer) {
+  const { file, signal } = transfer;
+  const fingerprint = file.size > SINGLE_REQUEST_MAX ? await checksum(file, signal) : "";
+
   let furthest = 0;
   let retries = 0;
   let mayHaveArrived = false;
@@ -98,12 +113,12 @@ export async function send(transfer) {
 
   for (;;) {
     try {
-      return await attempt({ ...transfer, advance });
+      return await attempt({ ...transfer, advance }, fingerprint);
     } catch (error) {
-      transfer.signal.throwIfAborted();
+      signal.throwIfAborted();
       if (mayHaveArrived && statusOf(error) === 409)
         throw new Error("A file has this name now. It may be this upload, whose confirmation was lost.");
-      mayHaveArrived = furthest >= transfer.file.size;
+      mayHaveArrived = furthest >= file.size;
 
       if (!isTemporary(error) || ++retries > RETRIES_MAX) throw error;
       transfer.wait(/** @type {Failure} */ (error).message);

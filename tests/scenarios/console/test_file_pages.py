@@ -314,3 +314,24 @@ def test_an_upload_continues_after_a_reload_and_a_crash_of_the_gateway(site, hom
     click(own, "Discard")
     submit(own, "Discard")
     assert tree(home) == ["film"]
+
+
+def test_an_upload_does_not_continue_that_of_another_content_with_its_size_and_time(site, home, own):
+    source = site.work / "disk"
+    content = bytearray(os.urandom(17 * MIB))
+    source.write_bytes(content)
+    os.utime(source, (1e9, 1e9))
+
+    last_piece = re.compile(f"offset={16 * MIB}")
+    own.route(last_piece, lambda route: route.abort())
+    upload(own, source)
+    expect(own.get_by_text("Trying again")).to_be_visible()
+    own.reload()
+    own.unroute(last_piece)
+
+    content[MIB // 2] ^= 1
+    source.write_bytes(content)
+    os.utime(source, (1e9, 1e9))
+    upload(own, source)
+    expect(own.get_by_text("Uploaded 1 item")).to_be_visible()
+    assert (home / "disk").read_bytes() == content

@@ -29,7 +29,7 @@ request! {
     pub struct Source {
         /// The size of the whole file.
         size: Field<u64>,
-        /// Any text that changes with the file's content, such as its checksum or modification time.
+        /// A checksum of the whole file. Pieces with the same one are taken to be of the same content.
         fingerprint: String,
     }
 }
