@@ -1,4 +1,5 @@
-//! Turns audit records into events for people: the steps of one upload become one event. No I/O.
+//! Turns audit records into events for people: the steps of one upload become one event, and so do the request
+//! and the outcome of an admin command. No I/O.
 //!
 //! A *draft* is an inode that was created without a name, or under a temporary one.
 //!
@@ -15,7 +16,7 @@ mod names;
 mod tests;
 
 use bytes::Bytes;
-use dfs_proto::monitor::NAMED_DETAIL;
+use dfs_proto::monitor::{ADMIN_OP, NAMED_DETAIL, REQUEST_OP};
 use dfs_proto::v1::loss::Cause;
 use dfs_proto::v1::{Actor, AuditRecord};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -24,6 +25,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 const WINDOW_BYTES: usize = 16 << 20;
 /// How long after an upload the change of its size or times still belongs to it.
 const FINISH_MS: u64 = 2000;
+/// How many events before the outcome of a command its request is looked for.
+const REQUEST_DISTANCE: usize = 4096;
 /// A step with a further distinct detail stays an event of its own.
 const DETAILS_MAX: usize = 16;
 
@@ -119,7 +122,10 @@ impl Events {
 
     pub fn push(&mut self, number: u64, time_ms: u64, record: AuditRecord) {
         let examined = (self.window_bytes > 0 && record.error.is_empty()).then(|| record.clone());
-        let event = Event::new(number, time_ms, record);
+        let mut event = Event::new(number, time_ms, record);
+        if self.window_bytes > 0 && event.record.op == ADMIN_OP {
+            event.records += self.take_request(&event.record).map_or(0, |request| request.records);
+        }
         self.held_bytes += event.bytes;
         self.held.insert(number, event);
 
@@ -160,6 +166,13 @@ impl Events {
             self.dirs.remove(&event.record.path);
         }
         Some(event)
+    }
+
+    fn take_request(&mut self, outcome: &AuditRecord) -> Option<Event> {
+        let request = self.held.values().rev().take(REQUEST_DISTANCE).find(|Event { record, .. }| {
+            record.op == REQUEST_OP && record.actor == outcome.actor && record.detail == outcome.detail
+        });
+        self.take(request?.number)
     }
 
     fn dir_of(&self, path: &[u8]) -> Option<u64> {

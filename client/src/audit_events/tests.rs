@@ -116,3 +116,10 @@ proptest::proptest! {
         }
     }
 }
+
+#[test]
+fn the_outcome_of_a_command_replaces_only_its_own_request() {
+    let log = "request 0 - a; eve:request 0 - b; request 0 - b; denied:admin 0 - b";
+    assert_eq!(run(Events::new(true), log), ["request - a", "request - b", "admin - b"]);
+    assert_eq!(run(Events::new(false), log).len(), 4);
+}

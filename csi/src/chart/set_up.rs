@@ -39,7 +39,6 @@ struct SetUp<'a> {
 
 /// An interrupted attempt may have left an identity whose key is lost.
 fn new_identity_name(holder: &str) -> String {
-    // The masters raise no alert when an identity of this name deletes a volume.
     let holder = if holder == "admin" { "controller" } else { holder };
     format!("csi-{holder}-{:08x}", rand::random::<u32>())
 }

@@ -5,6 +5,7 @@ use crate::leader::audit_settings::AuditSettings;
 use crate::leader::refusals::{REVOKED, UNAUTHENTICATED};
 use bytes::Bytes;
 use dfs_proto::InodeNo;
+use dfs_proto::monitor::ADMIN_OP;
 use dfs_proto::tree::RESTORE_PREFIX;
 use dfs_proto::v1::alert::Rule;
 use dfs_proto::v1::loss::Cause;
@@ -127,12 +128,6 @@ fn is_restore(record: &AuditRecord) -> bool {
     record.op == "rename" && name.starts_with(RESTORE_PREFIX.as_bytes())
 }
 
-/// The CSI driver deletes whole volumes on Kubernetes' orders. Only an admin can create an identity of such a name.
-fn is_volume_deletion(record: &AuditRecord) -> bool {
-    record.op == "unlink"
-        && record.actor.as_ref().is_some_and(|actor| actor.identity.starts_with("csi-controller"))
-}
-
 impl Detector {
     pub fn new(settings: AuditSettings) -> Self {
         Self { settings, sources: LruCache::new(SOURCES_MAX) }
@@ -142,13 +137,13 @@ impl Detector {
     pub fn examine(&mut self, time_ms: u64, record: &AuditRecord) -> Option<Detection> {
         let detects_mass_changes = self.settings.mass_change_files > 0;
         let adds_name = matches!(record.op.as_str(), "create" | "link");
-        let is_routine = is_restore(record) || is_volume_deletion(record);
-        let affects_losses = adds_name || (record.loss.is_some() && !is_routine);
+        let affects_losses = adds_name || (record.loss.is_some() && !is_restore(record));
         let (rule, limit) = match record.error.as_str() {
             "" if !detects_mass_changes || !affects_losses => return None,
             "" => (Rule::MassChange, self.settings.mass_change_files as u64),
             REVOKED => (Rule::RevokedCredential, 1),
             UNAUTHENTICATED => (Rule::FailedAuthentication, FAILED_AUTHENTICATIONS),
+            _ if record.op == ADMIN_OP => return None,
             _ => (Rule::Denials, DENIALS),
         };
 
@@ -284,18 +279,10 @@ mod tests {
     }
 
     #[test]
-    fn the_deletion_of_a_volume_raises_no_alert() {
-        let raises = |(identity, op): (&str, &str)| {
-            let actor = Some(dfs_proto::v1::Actor { identity: identity.to_owned(), ..Default::default() });
-            let loss = Some(Loss { age_s: OLD, ..Loss::default() });
-            let record = AuditRecord { actor, op: op.to_owned(), loss, ..AuditRecord::default() };
-            Detector::new(AuditSettings { mass_change_files: 1, ..AuditSettings::default() })
-                .examine(0, &record)
-                .is_some()
-        };
-        assert_eq!(
-            [("csi-controller", "unlink"), ("csi-controller", "write"), ("csi-1", "unlink")].map(raises),
-            [false, true, true]
-        );
+    fn a_command_that_fails_is_no_denial() {
+        let mut detector = Detector::new(AuditSettings::default());
+        let record =
+            AuditRecord { op: ADMIN_OP.to_owned(), error: "refused".to_owned(), ..Default::default() };
+        assert!((1..100).all(|time_ms| detector.examine(time_ms, &record).is_none()));
     }
 }

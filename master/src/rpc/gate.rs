@@ -4,15 +4,16 @@
 use crate::access::authentication_is_off;
 use crate::access::identities::recognise;
 use crate::access::identity_rules::IdentityError;
-use crate::leader::context::MasterContext;
+use crate::leader::context::{MasterContext, RAFT_WAIT};
 use crate::leader::redirect_to_leader;
 use crate::leader::refusals::{REVOKED, UNAUTHENTICATED, WRONG_ROLE, actor_of};
 use crate::leader::supervisor::Supervisor;
 use crate::subsystems::Subsystems;
 use dfs_env::LogRateLimit;
-use dfs_proto::v1::{Actor, IdentityRow, Role};
+use dfs_proto::v1::{Actor, AuditRecord, IdentityRow, Role};
 use dfs_transport::rpc::IdentifiedPeer;
 use futures::future::BoxFuture;
+use std::cell::RefCell;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use tonic::body::Body;
@@ -23,6 +24,8 @@ use tower::{Layer, Service};
 tokio::task_local! {
     /// The peer whose call is being handled. It is not set while a response is streamed.
     static PEER: IdentifiedPeer;
+    /// The audit record of that call's command, which waits for its outcome.
+    static OUTCOME: RefCell<Option<AuditRecord>>;
 }
 
 /// The roles that may make a call, the usual one first.
@@ -92,6 +95,43 @@ pub fn actor() -> Actor {
     PEER.try_with(actor_of).unwrap_or_default()
 }
 
+/// Has this record written when the call ends, with the call's error.
+pub fn owe_outcome(record: AuditRecord) {
+    OUTCOME.with(|outcome| outcome.replace(Some(record)));
+}
+
+/// For a command that has found nothing to act on, and says so in a regular reply.
+pub fn note_not_found() {
+    OUTCOME.with(|outcome| {
+        if let Some(record) = outcome.borrow_mut().as_mut() {
+            record.error = error_name(Code::NotFound).to_owned();
+        }
+    });
+}
+
+const fn error_name(code: Code) -> &'static str {
+    match code {
+        Code::NotFound => "not_found",
+        Code::AlreadyExists => "exists",
+        Code::InvalidArgument => "invalid",
+        Code::FailedPrecondition | Code::PermissionDenied | Code::ResourceExhausted => "refused",
+        // It may have taken effect.
+        _ => "interrupted",
+    }
+}
+
+/// If this master no longer leads, the log has only the request.
+async fn record_outcome(supervisor: &Supervisor<Subsystems>, status: Option<&Status>) {
+    let Some(mut record) = OUTCOME.with(RefCell::take) else { return };
+    if let Some(status) = status.filter(|status| status.code() != Code::Ok) {
+        record.error = error_name(status.code()).to_owned();
+    }
+
+    if let Some(term) = supervisor.current() {
+        let _may_be_lost = tokio::time::timeout(RAFT_WAIT, term.monitor.record(vec![record])).await;
+    }
+}
+
 /// Queues the audit record of a call that failed for its credential, role, signature or join token.
 fn note_refusal(master: &MasterContext, peer: &IdentifiedPeer, status: &Status) {
     // The handshake has reported an invalid certificate.
@@ -151,11 +191,16 @@ where
         let uri = request.uri().clone();
         Box::pin(async move {
             let Err(status) = admit(&supervisor, uri.path(), &peer).await else {
-                let response = PEER.scope(peer.clone(), services.call(request)).await?;
-                if let Some(status) = response.extensions().get::<Status>() {
-                    note_refusal(&supervisor.master, &peer, status);
-                }
-                return Ok(response);
+                let call = async {
+                    let response = services.call(request).await?;
+                    let status = response.extensions().get::<Status>().cloned();
+                    if let Some(status) = &status {
+                        note_refusal(&supervisor.master, &peer, status);
+                    }
+                    record_outcome(&supervisor, status.as_ref()).await;
+                    Ok(response)
+                };
+                return PEER.scope(peer.clone(), OUTCOME.scope(RefCell::default(), call)).await;
             };
             note_refusal(&supervisor.master, &peer, &status);
 

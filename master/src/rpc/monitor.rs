@@ -8,7 +8,7 @@ use crate::leader::supervisor::Supervisor;
 use crate::leader::{LeaderError, redirect_to_leader, refusals, store_failed};
 use crate::state::audit::read;
 use crate::subsystems::Subsystems;
-use dfs_proto::monitor::TOP_INTERVAL_MAX_MS;
+use dfs_proto::monitor::{ADMIN_OP, REQUEST_OP, TOP_INTERVAL_MAX_MS};
 use dfs_proto::token::ClusterKey;
 use dfs_proto::v1::monitor_client::MonitorClient;
 use dfs_proto::v1::{self, Actor, AlertsRow, AuditPage, AuditRecord, AuditRecords};
@@ -36,15 +36,24 @@ fn internal(error: std::io::Error) -> Status {
 
 fn command_record(actor: Actor, command: &str) -> AuditRecord {
     let detail = command[..command.floor_char_boundary(COMMAND_BYTES_MAX)].to_owned();
-    AuditRecord { actor: Some(actor), op: "admin".to_owned(), detail, ..AuditRecord::default() }
+    AuditRecord { actor: Some(actor), op: ADMIN_OP.to_owned(), detail, ..AuditRecord::default() }
 }
 
 async fn record(term: &Subsystems, records: Vec<AuditRecord>) -> Result<(), Status> {
     term.monitor.record(records).await.map_err(|_| redirect_to_leader())
 }
 
-/// Records an admin command of the call that is being handled.
+/// Records the request for an admin command before it runs, so that no crash can hide it. The gate records
+/// the outcome when the call ends.
 pub(super) async fn record_command(term: &Subsystems, command: &str) -> Result<(), Status> {
+    let outcome = command_record(gate::actor(), command);
+    record(term, vec![AuditRecord { op: REQUEST_OP.to_owned(), ..outcome.clone() }]).await?;
+    gate::owe_outcome(outcome);
+    Ok(())
+}
+
+/// Records a command that has succeeded, before its caller learns the result.
+pub(super) async fn record_done(term: &Subsystems, command: &str) -> Result<(), Status> {
     record(term, vec![command_record(gate::actor(), command)]).await
 }
 

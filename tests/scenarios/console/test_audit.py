@@ -133,3 +133,19 @@ def test_the_page_turns_and_exports_text(site, home, page):
         page.get_by_role("link", name="Export CSV").click()
     assert len(download.value.path().read_text().splitlines()) == 2
     assert rows[-2]["path"] == f'/{home.name}/é",\\n=1'
+
+
+def test_a_command_is_one_event_with_its_outcome(site, admin):
+    after = newest(admin)
+    site.dfs("access", "create", "brief", "--out", site.work / "brief")
+    site.refused(1, "exists", "access", "create", "brief", "--out", site.work / "again")
+    site.refused(1, "no identity", "access", "revoke", "nobody")
+
+    found = [event for event in reversed(search(admin)["records"]) if event["number"] > after]
+    assert [(event["op"], event["detail"], event["error"]) for event in found if event["op"] in ("request", "admin")] == [
+        ("admin", "create machine identity brief", ""),
+        ("admin", "create machine identity brief", "exists"),
+        ("admin", "revoke identity nobody", "not_found"),
+    ]
+    [line] = [line for line in site.dfs("audit").stdout.splitlines() if "identity nobody" in line]
+    assert "error=not_found" in line

@@ -7,13 +7,15 @@ use crate::leader::job::{PeriodicJob, Progress, Total};
 use crate::leader::{LeaderError, LeaderResult};
 use crate::monitor::Monitor;
 use crate::monitor::detector::{Detection, Detector, WINDOW_MS};
-use crate::state::alert_snapshots;
+use crate::monitor::volume_deletions::VolumeDeletions;
 use crate::state::audit::read;
 use crate::state::kv::{Tx, at_one_moment};
+use crate::state::{access, alert_snapshots};
 use dfs_proto::monitor::{alerts, chain};
 use dfs_proto::v1::alert::Rule;
 use dfs_proto::v1::{self, Alert, AlertsRow, ErrorCode, Timestamp, audit_step, tree_change};
 use dfs_proto::{FsError, InodeNo};
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -174,13 +176,19 @@ impl Monitor {
 pub struct IntrusionDetection {
     monitor: Arc<Monitor>,
     detector: Detector,
+    deletions: VolumeDeletions,
     /// The next record. None: the first pass has yet to find it.
     cursor: Option<u64>,
 }
 
 impl IntrusionDetection {
     pub fn new(monitor: Arc<Monitor>) -> Self {
-        Self { detector: Detector::new(monitor.master.settings.audit), monitor, cursor: None }
+        Self {
+            detector: Detector::new(monitor.master.settings.audit),
+            deletions: VolumeDeletions::new(),
+            monitor,
+            cursor: None,
+        }
     }
 }
 
@@ -194,11 +202,12 @@ impl PeriodicJob for IntrusionDetection {
     }
 
     async fn pass(&mut self) -> LeaderResult {
-        examine(&self.monitor, &mut self.detector, &mut self.cursor).await
+        examine(self).await
     }
 }
 
-async fn examine(monitor: &Monitor, detector: &mut Detector, cursor: &mut Option<u64>) -> LeaderResult {
+async fn examine(job: &mut IntrusionDetection) -> LeaderResult {
+    let IntrusionDetection { monitor, detector, deletions, cursor } = job;
     monitor.refresh()?;
     let kv = monitor.namespace.kv();
     let cursor = match cursor {
@@ -208,13 +217,25 @@ async fn examine(monitor: &Monitor, detector: &mut Detector, cursor: &mut Option
         ),
     };
 
+    // Few passes need the identities.
+    let mut identities = None;
+    let mut is_admin = |name: &str| {
+        if identities.is_none() {
+            identities = Some(access::identities(&*kv)?);
+        }
+        let mut active = identities.iter().flatten().filter(|row| row.revoked_ms == 0);
+        io::Result::Ok(active.any(|row| row.name == name && row.role() == v1::Role::Admin))
+    };
+
     let end = read::state(&*kv)?.next;
     while *cursor < end {
         let page = read::page(&*kv, *cursor)?;
         // `dfs fsck` and `dfs audit verify` report a corrupt block.
         for block in page.blocks.iter().flat_map(|block| chain::decode(block)).collect::<Vec<_>>() {
             for record in &block.records {
-                if let Some(detection) = detector.examine(block.time_ms, record) {
+                if !deletions.explain(record, &mut is_admin)?
+                    && let Some(detection) = detector.examine(block.time_ms, record)
+                {
                     monitor.raise(detection, block.first).await?;
                 }
             }
