@@ -158,6 +158,7 @@ impl Daemon {
         let serving = rpc::server(Tuning::default())
             .add_service(service)
             .add_service(server::backup_store::service(&context, reserve))
+            .add_service(server::revocation_store::service(&context))
             .add_service(logs)
             .serve_with_incoming_shutdown(incoming, async move {
                 drop(stopped.wait_for(|stopping| *stopping).await);

@@ -6,6 +6,7 @@
 use super::identity::{self, StartError};
 use super::{backup_files, cluster_history, directory_list};
 use dfs_env::disk::Disk;
+use dfs_proto::access::REVOCATIONS_FILE;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -49,7 +50,7 @@ pub fn erase(disk: &dyn Disk, paths: &[PathBuf], node: u64) -> Result<u64, Start
         backup_files::erase(disk, path).map_err(|error| failed(path, error))?;
         deleted += delete_chunks(disk, path).map_err(|error| failed(path, error))?;
     }
-    for name in ["TERM", directory_list::FILE, cluster_history::FILE, "IDENTITY"] {
+    for name in ["TERM", REVOCATIONS_FILE, directory_list::FILE, cluster_history::FILE, "IDENTITY"] {
         for (path, _) in &owned {
             let removed = missing_is_fine(disk.remove(&path.join(name)));
             removed.and_then(|()| disk.sync_dir(path)).map_err(|error| failed(path, error))?;

@@ -8,6 +8,7 @@ pub(crate) mod framed;
 mod read;
 mod read_backpressure;
 mod recipient;
+pub(crate) mod revocation_store;
 
 use crate::access::{Access, Caller};
 use crate::forms::Forms;

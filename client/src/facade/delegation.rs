@@ -6,7 +6,10 @@ use crate::{Client, ClientConfig};
 use bytes::Bytes;
 use dfs_env::Env;
 use dfs_proto::FsResult;
-use dfs_proto::v1::{AccessKey, Cred, DelegateReply, DelegateRequest, IdentityRow, LockGrant, TimeSkip};
+use dfs_proto::v1::{
+    AccessKey, Cred, DelegateReply, DelegateRequest, EndSessionRequest, IdentityRow, LockGrant, SignOuts,
+    TimeSkip,
+};
 use dfs_transport::tls::credential::PrivateKey;
 use dfs_transport::tls::{Credential, MutualTls};
 use tokio::sync::watch;
@@ -31,6 +34,8 @@ struct Terms {
     now_ms: u64,
     skips: Vec<TimeSkip>,
     key_salt: u64,
+    /// None: the cluster does not store them.
+    sign_outs: Option<SignOuts>,
 }
 
 impl Terms {
@@ -41,6 +46,7 @@ impl Terms {
             now_ms: reply.now_ms,
             skips: reply.skips.clone(),
             key_salt: reply.key_salt,
+            sign_outs: reply.sign_outs.clone(),
         }
     }
 }
@@ -116,6 +122,22 @@ impl Delegation {
         let terms = self.terms.borrow();
         let skipped_ms = terms.skips.iter().map(|skip| skip.to_ms.saturating_sub(skip.from_ms.max(start_ms)));
         terms.now_ms.saturating_sub(skipped_ms.sum())
+    }
+
+    /// Whether the console session with this expiry time was signed out, as of the last refresh.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_signed_out(&self, expires_ms: u64) -> bool {
+        self.terms.borrow().sign_outs.as_ref().is_some_and(|ended| ended.include(expires_ms))
+    }
+
+    /// Ends that session at all gateways. Below feature level 8 it does nothing.
+    #[doc(hidden)]
+    pub async fn sign_out(&self, expires_ms: u64) -> FsResult<()> {
+        if self.terms.borrow().sign_outs.is_none() {
+            return Ok(());
+        }
+        self.delegator.call(EndSessionRequest { identity: self.identity.id, expires_ms }).await.map(drop)
     }
 
     /// Checks that both identities are still valid, and renews the certificate if it is due.

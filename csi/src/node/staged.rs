@@ -2,6 +2,7 @@
 //! (`docs/formats/kubernetes.md`).
 
 use dfs_client::{ClientConfig, Cred, FileSystem, FsResult};
+use dfs_transport::tls::renewal::copy_marker;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, Permissions};
 use std::io::{self, Write};
@@ -81,6 +82,7 @@ impl Staged {
     pub fn create(&self, order: &Order, credential: &[u8]) -> io::Result<()> {
         make_private_dir(&self.0)?;
         self.write("credential", credential)?;
+        fs::write(copy_marker(&self.credential()), b"")?;
         self.write(ORDER, &serde_json::to_vec(order)?)
     }
 

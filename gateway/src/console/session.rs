@@ -4,8 +4,9 @@
 //! the secret key that also covers the ticket's purpose. Every gateway can verify one without any stored
 //! state, and revoking an identity ends all its tickets.
 //!
-//! A MAC cannot say that a ticket has been used up, so each gateway remembers that in [`SignIns`]. A sign-in
-//! link works only once because it is bound to one console address, and a restart makes it void.
+//! A MAC cannot say that a ticket has been used up. The masters store each sign-out, and a gateway learns of
+//! it when it next confirms the identity. Its own it also remembers in [`SignIns`], as it does sign-in links.
+//! Such a link works only once because it is bound to one console address, and a restart makes it void.
 
 use super::api::Output;
 use super::messages::{Form, Json};
@@ -34,6 +35,11 @@ pub struct SignIns {
     spent: Mutex<HashMap<Vec<u8>, u64>>,
 }
 
+/// A user can sign tickets that never expire, and a record of those would stay for ever.
+const fn expires_soon(ticket: &Ticket<'_>, now_ms: u64) -> bool {
+    ticket.expires_ms <= now_ms + 2 * SESSION_LIFETIME_MS
+}
+
 impl SignIns {
     pub fn new(started_ms: u64) -> Self {
         Self { started_ms, spent: Mutex::default() }
@@ -48,10 +54,10 @@ impl SignIns {
         let mut spent = self.spent.lock();
         spent.retain(|_, expires_ms| *expires_ms > now_ms);
 
-        // A user can sign tickets that never expire, and those would stay in the table.
-        let expires_soon = ticket.expires_ms <= now_ms + 2 * SESSION_LIFETIME_MS;
         let has_room = spent.len() < SPENT_MAX;
-        has_room && expires_soon && spent.insert(ticket.mac.clone(), ticket.expires_ms).is_none()
+        has_room
+            && expires_soon(ticket, now_ms)
+            && spent.insert(ticket.mac.clone(), ticket.expires_ms).is_none()
     }
 
     /// Also refuses a link that is older than this process: it may have been used before a restart.
@@ -81,7 +87,11 @@ pub async fn authenticate<'h>(
 ) -> Result<(Arc<Tenant>, Ticket<'h>), Failure> {
     let ticket = find_cookie(headers, &caller.gateway.config.cluster)
         .ok_or_else(|| Failure::new(StatusCode::UNAUTHORIZED, "Sign in first."))?;
-    Ok(verify_ticket(caller, ticket, Grant::Session).await?)
+    let (tenant, ticket) = verify_ticket(caller, ticket, Grant::Session).await?;
+    if tenant.delegation.is_signed_out(ticket.expires_ms) {
+        return Err(caller.record_failure().into());
+    }
+    Ok((tenant, ticket))
 }
 
 /// Cookies do not distinguish ports, and one host may have several clusters.
@@ -107,17 +117,23 @@ fn format_cookie(cluster: &str, ticket: Option<&str>, uses_tls: bool) -> String 
 pub struct WithCookie<T = ()> {
     cookie: String,
     body: T,
+    /// It is sent in place of the body.
+    failure: Option<Failure>,
 }
 
 impl<T> WithCookie<T> {
     fn new(caller: &Caller, ticket: Option<&str>, body: T) -> Self {
-        Self { cookie: format_cookie(&caller.gateway.config.cluster, ticket, caller.uses_tls), body }
+        Self {
+            cookie: format_cookie(&caller.gateway.config.cluster, ticket, caller.uses_tls),
+            body,
+            failure: None,
+        }
     }
 }
 
 impl<T: Serialize> From<WithCookie<T>> for Response {
-    fn from(WithCookie { cookie, body }: WithCookie<T>) -> Self {
-        let mut response = Self::from(Json(body));
+    fn from(WithCookie { cookie, body, failure }: WithCookie<T>) -> Self {
+        let mut response = failure.map_or_else(|| Self::from(Json(body)), Self::from);
         http::set(response.headers_mut(), header::SET_COOKIE, &cookie);
         response
     }
@@ -185,11 +201,28 @@ pub async fn sign_in_by_link(
     }
 }
 
-pub async fn sign_out(Extension(caller): Extension<Arc<Caller>>, headers: HeaderMap) -> WithCookie {
-    if let Ok((_, ticket)) = authenticate(&caller, &headers).await {
-        caller.gateway.sign_ins.spend(&ticket, now_ms());
+async fn end_session(caller: &Caller, headers: &HeaderMap) -> Result<(), Failure> {
+    let (tenant, ticket) = match authenticate(caller, headers).await {
+        Ok(session) => session,
+        Err(failure @ Failure::Authentication(Refusal::Unavailable(_))) => return Err(failure),
+        // It has ended already.
+        Err(_) => return Ok(()),
+    };
+
+    // The masters come first: after a failure, a repeat must not find the session ended.
+    if expires_soon(&ticket, now_ms()) {
+        tenant.delegation.sign_out(ticket.expires_ms).await?;
     }
-    WithCookie::new(&caller, None, ())
+    caller.gateway.sign_ins.spend(&ticket, now_ms());
+    Ok(())
+}
+
+/// The browser loses its cookie even if the cluster cannot be told.
+pub async fn sign_out(Extension(caller): Extension<Arc<Caller>>, headers: HeaderMap) -> WithCookie {
+    let ended = end_session(&caller, &headers).await;
+    let failure =
+        ended.err().map(|failure| failure.after("The cookie was removed, but a copy of it may still work."));
+    WithCookie { failure, ..WithCookie::new(&caller, None, ()) }
 }
 
 #[cfg(test)]

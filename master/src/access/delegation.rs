@@ -3,6 +3,7 @@
 
 use super::{AccessControl, identity_rules, internal};
 use crate::state::object_lock;
+use dfs_proto::FeatureLevel;
 use dfs_proto::v1::{AccessKey, DelegateReply, DelegateRequest, IdentityKeysRow, IdentityRow};
 use dfs_transport::tls::Subject;
 use tonic::Status;
@@ -69,6 +70,9 @@ impl AccessControl {
             ..DelegateReply::default()
         };
 
+        if self.level()? >= FeatureLevel::V8 {
+            reply.sign_outs = Some(keys.sign_outs.clone().unwrap_or_default());
+        }
         if !request.public_key.is_empty() {
             reply.key = Some(self.key_of(&keys)?);
             let issued = authorities.issue(&subject, &request.public_key, self.master.node.voters());

@@ -85,7 +85,15 @@ impl AccessControl {
         }
 
         let authorities = self.authorities()?.row.version;
-        let row = IdentityRow { id, created_ms: now_ms, revoked_ms: 0, authorities, ..rule };
+        let row = IdentityRow {
+            id,
+            created_ms: now_ms,
+            revoked_ms: 0,
+            authorities,
+            renewed_ms: 0,
+            has_copies: false,
+            ..rule
+        };
         let certificates = self.certify(&row, public_key, false)?;
         changed.push(row);
         Ok(certificates)
@@ -153,27 +161,31 @@ impl AccessControl {
 
         let count = self.change(revoke).await?;
         tracing::info!(name, "an identity was revoked");
+        self.spread_revocations().await;
         Ok(count)
     }
 
-    /// New certificates, if the presented ones are due. `stored`: the holder's file has the presented ones.
+    /// New certificates, if the presented ones are due.
     pub async fn renew(
         &self,
         subject: &Subject,
         public_key: &[u8],
-        stored: bool,
+        request: v1::RenewRequest,
     ) -> Result<Option<Certificates>, Status> {
         if subject.role == Role::Master || subject.delegated {
             return Ok(None);
         }
 
         let identity = recognise(&self.master, subject, true)?;
-        if stored && subject.authorities > identity.authorities {
+        identity_rules::check_not_superseded(&identity, subject, self.now_ms())?;
+
+        let leader = &self.namespace.leader;
+        let elected_ms = self.now_ms().saturating_sub(millis(leader.now().saturating_sub(leader.elected)));
+        let level = self.level()?;
+        let noted = |row| identity_rules::note_renewal(row, subject, request, level, elected_ms);
+        if noted(identity.clone()) != identity {
             self.change(|_, changed| {
-                changed.extend(
-                    self.identity(subject.id)?
-                        .map(|row| IdentityRow { authorities: subject.authorities, ..row }),
-                );
+                changed.extend(self.identity(subject.id)?.map(noted));
                 Ok(())
             })
             .await?;

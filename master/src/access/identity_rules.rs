@@ -1,9 +1,10 @@
 //! The decisions about identities, without I/O: who is recognised, added, revoked and renewed.
 
 use super::token_rules;
+use dfs_proto::FeatureLevel;
 use dfs_proto::access::check_name;
 use dfs_proto::limits::PATH_MAX;
-use dfs_proto::v1::{AccessRow, IdentityRow, Role};
+use dfs_proto::v1::{AccessRow, IdentityRow, RenewRequest, Role};
 use dfs_transport::tls::Subject;
 use std::sync::Arc;
 use tonic::{Code, Status};
@@ -25,6 +26,8 @@ pub enum IdentityError {
     Revoked(String),
     #[error("the credential of {0} has expired")]
     Expired(String),
+    #[error("the certificate of {0} has expired, and another copy of its credential has been renewed")]
+    Superseded(String),
     /// Not final: a master that has just started may have a wrong time.
     #[error("the credential of {0} has expired by the clock of this master, which does not lead")]
     SeemsExpired(String),
@@ -62,7 +65,9 @@ impl IdentityError {
 
     const fn code(&self) -> Code {
         match self {
-            Self::Revoked(_) | Self::Expired(_) | Self::WrongRole { .. } => Code::PermissionDenied,
+            Self::Revoked(_) | Self::Expired(_) | Self::Superseded(_) | Self::WrongRole { .. } => {
+                Code::PermissionDenied
+            }
             Self::NotYetKnown(_) | Self::SeemsExpired(_) => Code::Unavailable,
             Self::Unknown(_) => Code::Unauthenticated,
             Self::InvalidName(_) | Self::InvalidRule(_) => Code::InvalidArgument,
@@ -172,6 +177,38 @@ pub const fn needs_renewal(subject: &Subject, authorities: u64, lifetime_ms: u64
     let lacks_new_authority = subject.authorities < authorities;
     let lasts_too_long = subject.lifetime_ms() > lifetime_ms;
     subject.is_due(now_ms) || lacks_new_authority || lasts_too_long
+}
+
+/// The row after a holder has said what its credential file has. `elected_ms`: when this term began.
+pub fn note_renewal(
+    mut row: IdentityRow,
+    subject: &Subject,
+    request: RenewRequest,
+    level: FeatureLevel,
+    elected_ms: u64,
+) -> IdentityRow {
+    if request.stored {
+        row.authorities = row.authorities.max(subject.authorities);
+    }
+    if level < FeatureLevel::V8 {
+        return row;
+    }
+
+    row.has_copies |= request.is_copy;
+    // A certificate that expired earlier may have done so while the cluster was off. Then no copy could renew.
+    if request.stored && request.replaced_expires_ms > elected_ms {
+        row.renewed_ms = row.renewed_ms.max(subject.issued_ms);
+    }
+    row
+}
+
+/// Refuses an expired certificate that was left behind: when it was due, or later, another was renewed.
+pub fn check_not_superseded(row: &IdentityRow, subject: &Subject, now_ms: u64) -> Result<(), IdentityError> {
+    let is_left_behind = row.renewed_ms > subject.issued_ms && subject.is_due(row.renewed_ms);
+    if subject.expires_ms <= now_ms && is_left_behind && !row.has_copies {
+        return Err(IdentityError::Superseded(row.name.clone()));
+    }
+    Ok(())
 }
 
 /// Whether a gateway may act as this identity.
@@ -326,6 +363,32 @@ mod tests {
         assert!(needs_renewal(&subject(), 1, 300, NOW + 100));
         assert!(needs_renewal(&subject(), 2, 300, NOW));
         assert!(needs_renewal(&subject(), 1, 299, NOW));
+    }
+
+    #[test]
+    fn only_an_expired_certificate_that_missed_its_renewal_is_superseded() {
+        let is_refused = |renewed_ms, has_copies, now_ms| {
+            check_not_superseded(&IdentityRow { renewed_ms, has_copies, ..active() }, &subject(), now_ms)
+                .is_err()
+        };
+        assert!(is_refused(NOW + 100, false, NOW + 300));
+        assert!(!is_refused(NOW + 100, false, NOW + 299));
+        assert!(!is_refused(NOW + 100, true, NOW + 300));
+        for renewed_ms in [0, NOW, NOW + 99] {
+            assert!(!is_refused(renewed_ms, false, NOW + 300));
+        }
+    }
+
+    #[test]
+    fn a_renewal_counts_once_it_is_stored_unless_the_cluster_may_have_been_off() {
+        let renewed_ms = |stored, replaced_expires_ms, level| {
+            let request = RenewRequest { stored, replaced_expires_ms, is_copy: false };
+            note_renewal(active(), &subject(), request, level, 500).renewed_ms
+        };
+        assert_eq!(renewed_ms(true, 501, FeatureLevel::V8), NOW);
+        assert_eq!(renewed_ms(true, 500, FeatureLevel::V8), 0);
+        assert_eq!(renewed_ms(false, 501, FeatureLevel::V8), 0);
+        assert_eq!(renewed_ms(true, 501, FeatureLevel::V7), 0);
     }
 
     #[test]

@@ -93,7 +93,11 @@ impl AccessControl {
         self.read_links(identity, after).map(|(page, _)| page).map_err(internal)
     }
 
-    pub async fn withdraw_link(&self, id: LinkId) -> Result<(), Status> {
+    /// The daemons learn of it first: a repeat after a failover would find no row.
+    pub async fn withdraw_link(&self, link: ShareLinkRow) -> Result<(), Status> {
+        let id = link.id.unwrap_or_default();
+        self.note_withdrawal(link);
+        self.spread_revocations().await;
         self.propose(removal(vec![id])).await
     }
 }

@@ -15,7 +15,7 @@ mod mount_rules;
 pub mod offline;
 mod own_keys;
 mod parent_indexer;
-mod revocation;
+pub(crate) mod revocation;
 mod token_rules;
 
 use crate::chunks::nodes::millis;
@@ -24,9 +24,11 @@ use crate::leader::job::JobSet;
 use crate::leader::{LeaderError, store_failed};
 use crate::namespace::state::Namespace;
 use crate::state;
+use dfs_proto::FeatureLevel;
 use dfs_proto::v1::{self, AccessRow, Certificates, ErrorCode, IdentityRow, Role, TokenPolicy, system};
 use dfs_transport::tls::Subject;
 use dfs_transport::tls::authority::Authorities;
+use revocation::keeper::{Keeper, ListKeeper};
 use std::io;
 use std::sync::Arc;
 use tokio::sync::{Mutex, watch};
@@ -40,6 +42,7 @@ pub(crate) struct AccessControl {
     pub policy: watch::Sender<TokenPolicy>,
     /// Held from the read of the access row until its change is applied.
     changing: Mutex<()>,
+    keeper: Keeper,
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for map_err")]
@@ -50,9 +53,16 @@ fn internal(error: io::Error) -> Status {
 impl AccessControl {
     pub async fn load(namespace: Arc<Namespace>) -> io::Result<Arc<Self>> {
         let master = Arc::clone(&namespace.leader.master);
-        let access = Self { namespace, master, policy: watch::Sender::default(), changing: Mutex::default() };
+        let access = Self {
+            namespace,
+            master,
+            policy: watch::Sender::default(),
+            changing: Mutex::default(),
+            keeper: Keeper::default(),
+        };
         if access.master.authority.is_some() {
             authority::adopt(&access.master).await;
+            access.inherit_revocations().await?;
             access.publish_policy()?;
         }
         Ok(Arc::new(access))
@@ -60,7 +70,8 @@ impl AccessControl {
 
     pub fn spawn_jobs(self: &Arc<Self>, jobs: &mut JobSet) {
         if self.master.authority.is_some() {
-            jobs.spawn(revocation::Revoker(Arc::clone(self)));
+            jobs.spawn(revocation::enforce::Revoker(Arc::clone(self)));
+            jobs.spawn(ListKeeper(Arc::clone(self)));
             jobs.spawn(join::MasterAdder(Arc::clone(self)));
             jobs.spawn(parent_indexer::ParentIndexer(Arc::clone(self)));
             jobs.spawn(links::LinkExpiry(Arc::clone(self)));
@@ -69,6 +80,10 @@ impl AccessControl {
 
     fn now_ms(&self) -> u64 {
         self.master.env.clock.system_ms()
+    }
+
+    fn level(&self) -> Result<FeatureLevel, Status> {
+        self.master.level().map_err(|error| Status::internal(error.message))
     }
 
     fn authorities(&self) -> Result<Arc<Authorities>, Status> {

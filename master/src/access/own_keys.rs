@@ -68,20 +68,40 @@ impl AccessControl {
             return Err(Status::invalid_argument("the salt of a new secret key is not 0"));
         }
 
-        self.change_sharing(|_, identities, sharing| {
+        let replacement = self.change_sharing(|_, identities, sharing| {
             let mut keys = self.keys_row(owner)?;
             let is_repeat = keys.salt == request.salt;
             if !is_repeat {
                 self.check_secret(&self.keys_row(caller)?, &request.proved_secret)?;
                 keys.salt = request.salt;
                 keys.replacements += 1;
-                keys.replaced_ms = self.now_ms();
+                // The revocation list orders the keys by this time.
+                keys.replaced_ms = self.now_ms().max(keys.replaced_ms + 1);
                 identities.extend(self.revoke_mounts(&keys)?);
                 sharing.keys.push(keys.clone());
             }
             self.key_of(&keys)
+        });
+
+        let key = replacement.await?;
+        self.spread_revocations().await;
+        Ok(key)
+    }
+
+    /// Stores that a console session was signed out.
+    pub async fn end_session(&self, request: v1::EndSessionRequest) -> Result<(), Status> {
+        self.change_sharing(|_, _, sharing| {
+            self.identity(request.identity)?.ok_or_else(|| Status::not_found("there is no such identity"))?;
+            let mut keys = self.keys_row(request.identity)?;
+            let ended = v1::SignOuts { up_to_ms: 0, expiries_ms: vec![request.expires_ms] };
+            keys.sign_outs.get_or_insert_default().merge(&ended, self.now_ms());
+            sharing.keys.push(keys);
+            Ok(())
         })
-        .await
+        .await?;
+
+        self.spread_revocations().await;
+        Ok(())
     }
 
     /// Whether an alert stops the changes of an identity, or of one of its mount credentials.
@@ -136,6 +156,9 @@ impl AccessControl {
             identities.extend(self.revoke_mounts(&keys)?.into_iter().filter(is_own));
             Ok(())
         })
-        .await
+        .await?;
+
+        self.spread_revocations().await;
+        Ok(())
     }
 }

@@ -1,7 +1,7 @@
 //! The Identities service. The gate has checked each caller's role.
 
 use super::gate;
-use super::monitor::record_command;
+use super::monitor::{record_command, record_done};
 use crate::access::AccessControl;
 use crate::access::identities::recognise_expired;
 use crate::leader::redirect_to_leader;
@@ -112,7 +112,7 @@ impl v1::identities_server::Identities for IdentitiesService {
                     request.get_ref().host
                 );
                 let reply = term.access.join(request.into_inner()).await?;
-                record_command(&term, &command).await.map(|()| Response::new(reply))
+                record_done(&term, &command).await.map(|()| Response::new(reply))
             }
             Err(gone) if gone.leader.is_empty() => Err(Status::unavailable("no master leads at the moment")),
             Err(gone) => Ok(Response::new(v1::JoinReply { leader: gone.leader, ..v1::JoinReply::default() })),
@@ -139,9 +139,14 @@ impl v1::identities_server::Identities for IdentitiesService {
 
         let reply = access.delegate(request.get_ref())?;
         if let (Some(identity), Some(_)) = (&reply.identity, &reply.key) {
-            self.audited(format!("act as identity {}", identity.name)).await?;
+            record_done(&*gate::term(&self.0).await?, &format!("act as identity {}", identity.name)).await?;
         }
         Ok(Response::new(reply))
+    }
+
+    async fn end_session(&self, request: Request<v1::EndSessionRequest>) -> Reply<v1::EndSessionReply> {
+        self.access().await?.end_session(request.into_inner()).await?;
+        Ok(Response::new(v1::EndSessionReply {}))
     }
 
     async fn renew(&self, request: Request<v1::RenewRequest>) -> Reply<v1::RenewReply> {
@@ -149,8 +154,7 @@ impl v1::identities_server::Identities for IdentitiesService {
         let term = self.0.current();
         let mut reply = self.renewal_reply(term.as_deref());
         if let (Some(term), Some(subject)) = (term, peer.subject(true)?) {
-            reply.certificates =
-                term.access.renew(subject, peer.public_key(), request.get_ref().stored).await?;
+            reply.certificates = term.access.renew(subject, peer.public_key(), *request.get_ref()).await?;
         }
         Ok(Response::new(reply))
     }
@@ -165,8 +169,9 @@ impl v1::identities_server::Identities for IdentitiesService {
         if let Some(term) = term.filter(|_| has_expired) {
             // A deposed leader may lack a revocation.
             master.confirm().await.map_err(|_| redirect_to_leader())?;
-            reply.certificates = term.access.renew(&subject, &public_key, false).await?;
-            record_command(&term, &format!("renew the expired certificate of {}", subject.name)).await?;
+            reply.certificates =
+                term.access.renew(&subject, &public_key, v1::RenewRequest::default()).await?;
+            record_done(&term, &format!("renew the expired certificate of {}", subject.name)).await?;
         }
         Ok(Response::new(reply))
     }

@@ -92,7 +92,7 @@ impl v1::sharing_server::Sharing for SharingService {
 
         if let Some(link) = call.access().link(id)? {
             call.audit(format!("withdraw {}", describe_link(id.number, &link.path))).await?;
-            call.access().withdraw_link(id).await?;
+            call.access().withdraw_link(link).await?;
         }
         Ok(Response::new(SharingDone {}))
     }

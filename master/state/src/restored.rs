@@ -8,6 +8,7 @@
 //!   fewer than `PER_SECOND` of each per second. The same holds for the history after each restore.
 //! * Sessions end, also dormant ones, with their results and leases: a client of the lost history must not
 //!   carry on unaware.
+//! * Join tokens end: the lost history may have used or cancelled them.
 //! * Open chunks are fenced at an epoch above any of the lost history. Sealing determines their length
 //!   (`master/src/chunks/seal/`).
 //! * Chunks that the lost history allocated are not deleted like dropped ones, unless the operator asks for
@@ -17,7 +18,7 @@ use super::feature_level;
 use super::keys::tag;
 use super::rows::{corrupt, decode};
 use dfs_proto::v1::chunk_state::Phase;
-use dfs_proto::v1::{ChunkRange, ChunkState, ClusterRow, InodeRow};
+use dfs_proto::v1::{AccessRow, ChunkRange, ChunkState, ClusterRow, InodeRow};
 use prost::Message;
 use std::io;
 
@@ -106,6 +107,9 @@ impl Restoring {
                 row.set_phase(Phase::Fenced);
                 row.epoch = row.epoch.saturating_add(EPOCHS);
                 Ok(Some(row.encode_to_vec()))
+            }
+            Some(tag::ACCESS) => {
+                Ok(Some(AccessRow { join_tokens: Vec::new(), ..decode(key, &value)? }.encode_to_vec()))
             }
             Some(tag::TIERS) => Ok(Some(super::forms::tiers::restored(decode(key, &value)?).encode_to_vec())),
             Some(

@@ -5,8 +5,9 @@ mod inode_numbers;
 pub mod join_token;
 pub mod placed_token;
 pub mod scoped_token;
+mod sign_outs;
 
-use crate::v1::{IdentityRow, Role};
+use crate::v1::{ChangeAccess, ChangeSharing, IdentityRow, Role};
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 
@@ -14,6 +15,10 @@ use sha2::{Digest, Sha256};
 pub const NAME_MAX: usize = 64;
 /// The default lifetime of a certificate.
 pub const CERTIFICATE_LIFETIME_S: u64 = 365 * 86_400;
+/// The file of the revocation list in a data directory.
+pub const REVOCATIONS_FILE: &str = "REVOCATIONS";
+/// The largest message with revocation lists.
+pub const REVOCATIONS_MESSAGE_MAX: usize = 64 << 20;
 
 /// Whether a server demands a credential of its peers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -73,6 +78,23 @@ impl IdentityRow {
     #[must_use]
     pub const fn is_active(&self, now_ms: u64) -> bool {
         self.revoked_ms == 0 && (self.expires_ms == 0 || now_ms < self.expires_ms)
+    }
+}
+
+impl ChangeAccess {
+    /// Whether it writes fields of level 8.
+    #[must_use]
+    pub fn records_renewals(&self) -> bool {
+        self.identities.iter().any(|row| row.renewed_ms != 0 || row.has_copies)
+    }
+}
+
+impl ChangeSharing {
+    /// Whether it writes fields of level 8.
+    #[must_use]
+    pub fn records_renewals_or_sign_outs(&self) -> bool {
+        self.access.iter().any(ChangeAccess::records_renewals)
+            || self.keys.iter().any(|row| row.sign_outs.is_some())
     }
 }
 

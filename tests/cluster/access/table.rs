@@ -30,6 +30,8 @@ const RPCS: &[(&str, &str)] = &[
     ("Backups/Take", "aM"),
     ("Backups/Verify", "aM"),
     ("BackupStore/Execute", "M"),
+    ("RevocationStore/Read", "M"),
+    ("RevocationStore/Replace", "M"),
     ("Admin/ForgetNewer", "aM"),
     ("Admin/Describe", "aM"),
     ("Admin/Upgrade", "aM"),
@@ -46,6 +48,7 @@ const RPCS: &[(&str, &str)] = &[
     ("Identities/RenewExpired", "amucMt"),
     ("Identities/GetAccessKey", "aM"),
     ("Identities/Delegate", "aM"),
+    ("Identities/EndSession", "aM"),
     ("Sharing/CreateLink", "amu"),
     ("Sharing/GetLink", "aM"),
     ("Sharing/ListLinks", "amu"),
@@ -147,7 +150,7 @@ async fn every_rpc_admits_exactly_its_roles() {
         ('-', with(offline(Role::Admin, 7_200_000)), "has expired"),
         ('-', with(Credential::new(foreign.issued, foreign.key).expect("valid")), "is foreign"),
     ];
-    let is_of_chunkd = |rpc: &str| rpc.starts_with("Chunk/") || rpc.starts_with("BackupStore/");
+    let is_of_chunkd = |rpc: &str| rpc.starts_with("Chunk/") || rpc.contains("Store/");
     let served =
         RPCS.iter().map(|&(rpc, admitted)| (if is_of_chunkd(rpc) { chunkd } else { master }, rpc, admitted));
     for (address, rpc, admitted) in served.chain([(chunkd, "Logs/Read", "aM")]) {

@@ -6,7 +6,7 @@ import re
 import pytest
 
 from harness.basics import run, size, wait_for
-from scenarios.gateway.site import User, fails, further_gateway, start_site
+from scenarios.gateway.site import User, fails, further_gateway, request, start_site
 
 from .access import active_names, ask, download, send, share
 
@@ -221,11 +221,63 @@ def test_what_others_depend_on_is_revoked_only_with_its_name(site, admin):
     assert before - active_names(site) == {"public", guest.name}
 
 
+def test_a_sign_out_ends_that_session_alone_on_all_gateways(site, user):
+    other = User(site, user.name)
+    for caller in (user, other):
+        ask(caller, "GET", "session", origin=OTHER)
+
+    ask(user, "POST", "sign-out")
+    wait_for("the other gateway refuses it", lambda: send(user, "GET", "session", OTHER).status == 401, seconds=10)
+    ask(other, "GET", "session", origin=OTHER)
+
+
+def test_every_call_refuses_a_parameter_that_it_does_not_know(admin):
+    for path, methods in ask(admin, "GET", "openapi.json")["paths"].items():
+        for method in methods if path.startswith("/api/") else []:
+            response = send(admin, method.upper(), path.removeprefix("/api/"), misspelt="1")
+            assert (response.status, b'no parameter "misspelt"' in response.data) == (400, True), path
+
+
+@pytest.mark.parametrize(
+    ("method", "call", "body", "cause"),
+    [
+        ("POST", "share?password=x", "path=/dir/file&expires=1h", "not in the query"),
+        ("POST", "share", "path=/dir/file&expires=1h&password=&password=x", "more than once"),
+        ("POST", "share", '{"path": "/dir/file"}', "no parameter"),
+        ("PUT", "content?path=/dir/file&replace=flase", "new", "`true` or `false`"),
+        ("GET", "trash", "path=/dir", "no body"),
+        ("GET", "files?path=/&sort=sise", None, "sort: expected"),
+    ],
+)
+def test_a_call_refuses_what_it_would_ignore(user, file, method, call, body, cause):
+    assert listed(user) == []
+    response = request(method, f"{OTHER}/api/{call}", body, {"X-DFS-Console": "1", "Cookie": user.cookie})
+    assert (response.status, cause in response.data.decode()) == (400, True), response.data
+    assert (listed(user), file.read_text()) == ([], "shared")
+
+
+def test_a_link_outlasts_the_parameters_that_sites_add(user, file):
+    assert download({"url": share(user, "/dir/file")["url"] + "&utm_source=mail"}) == b"shared"
+
+
 def create_user(admin, path, **more):
     """The answer, and the status of the new user's first upload."""
     name = f"new-{os.urandom(4).hex()}"
     created = ask(admin, "POST", "create-identity", **{"name": name, "path": path, "user": "2001:2002"} | more)
     return created, send(User(admin.site, name), "PUT", "content", path=f"/{name}").status
+
+
+@pytest.mark.needs("setfacl")
+def test_a_home_is_private_unless_a_default_acl_shares_it(site, admin):
+    for path in ("/prepared", "/team"):
+        ask(admin, "POST", "mkdir", path=path)
+    run("setfacl", "-d", "-m", "g:3000:rx", site.top / "team")
+    ask(admin, "POST", "mkdir", path="/team/prepared")
+
+    for path, mode in {"homes/new": 0o700, "prepared": 0o700, "team/new": 0o755, "team/prepared": 0o755}.items():
+        assert create_user(admin, f"/{path}")[1] == 200
+        assert (site.top / path).stat().st_mode & 0o777 == mode, path
+    assert (site.top / "homes").stat().st_mode & 0o777 == 0o755
 
 
 def test_a_new_user_gets_a_new_or_empty_folder(site, admin):

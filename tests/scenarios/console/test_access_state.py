@@ -68,6 +68,33 @@ def test_links_and_keys_survive_a_restart_and_a_restore(sandbox):
     verify()
 
 
+def test_a_restore_undoes_no_withdrawal_replacement_or_sign_out(sandbox):
+    site, leaked = start(sandbox, {})
+    owner, gone = User(site, "admin"), User(site, "admin")
+    kept, withdrawn = share(owner, "/file"), share(owner, "/file")
+    master = ["dfs-master", "--config", site.config("master-1")]
+    site.run(*master, "backup", site.work / "backup")
+
+    ask(leaked, "POST", "replace-secret")
+    user = User(site, "ann")
+    ask(gone, "POST", "sign-out")
+    ask(owner, "POST", "withdraw-link", id=withdrawn["id"])
+    site.kill("master-1", "gateway")
+    shutil.rmtree(site.home / "data/master-1")
+    site.run(*master, "restore", site.work / "backup")
+    site.up()
+
+    assert [download(kept), download(withdrawn)] == [b"shared", 401]
+    assert [caller.dav("GET", "/file").status for caller in (user, leaked)] == [200, 401]
+    assert [send(caller, "GET", "session").status for caller in (owner, gone)] == [200, 401]
+
+
+def test_at_level_7_a_sign_out_holds_at_its_gateway(sandbox):
+    _, user = start(sandbox, {"initial_level": 7})
+    ask(user, "POST", "sign-out")
+    assert send(user, "GET", "session").status == 401
+
+
 def test_no_mount_credential_escapes_an_alert(sandbox):
     rules = {"audit.mass_change_files": 5, "audit.new_file_s": 0, "audit.make_read_only": True}
     site, user = start(sandbox, rules)

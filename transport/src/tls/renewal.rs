@@ -11,6 +11,7 @@ use dfs_proto::v1::{RenewReply, RenewRequest};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tonic::Code;
@@ -31,6 +32,15 @@ pub struct Renewer {
     known: KnownMasters,
     /// The last leader, and the masters that it named.
     recent: Vec<String>,
+    /// The end of the certificate that this has replaced in the file; 0: none.
+    replaced_expires_ms: u64,
+}
+
+/// The file whose presence says that a credential file is a copy of an original that is never renewed, such
+/// as a Kubernetes Secret. The leader then goes on renewing the original's certificate.
+#[must_use]
+pub fn copy_marker(credential: &Path) -> PathBuf {
+    credential.with_added_extension("is-copy")
 }
 
 /// Sends one renewal request.
@@ -38,9 +48,13 @@ pub struct Renewer {
 /// # Errors
 /// A line that names the address and the cause. `PermissionDenied`: the credential is not accepted.
 pub async fn ask(env: &Env, address: &str, stored: bool) -> io::Result<RenewReply> {
+    send(env, address, RenewRequest { stored, ..RenewRequest::default() }).await
+}
+
+async fn send(env: &Env, address: &str, request: RenewRequest) -> io::Result<RenewReply> {
     let failed = |cause: &str| io::Error::other(format!("{address}: {cause}"));
     let mut master = IdentitiesClient::new(rpc::connect_master(env, address, Tuning::default()).await?);
-    let reply = tokio::time::timeout(RESPONSE_TIMEOUT, master.renew(RenewRequest { stored }))
+    let reply = tokio::time::timeout(RESPONSE_TIMEOUT, master.renew(request))
         .await
         .map_err(|_| failed("no answer"))?;
 
@@ -130,7 +144,7 @@ impl Renewer {
 
     fn with_known(env: &Env, known: KnownMasters) -> Option<Self> {
         let tls = MutualTls::of(env)?.clone();
-        Some(Self { env: env.clone(), tls, known, recent: Vec::new() })
+        Some(Self { env: env.clone(), tls, known, recent: Vec::new(), replaced_expires_ms: 0 })
     }
 
     /// Whether the certificate is old enough to be renewed.
@@ -177,6 +191,9 @@ impl Renewer {
     /// No leader answers, or the file cannot be replaced. In that case this process still uses the new
     /// certificates.
     pub async fn renew(&mut self) -> io::Result<bool> {
+        if self.has_expired() {
+            self.adopt_file().await?;
+        }
         if let Some(issued) = self.ask_leader().await?.certificates {
             self.tls.replace(Credential::new(issued, self.tls.credential().key)?)?;
             self.tls.is_stored.store(false, Ordering::Relaxed);
@@ -185,20 +202,46 @@ impl Renewer {
             return Ok(false);
         }
 
-        self.store().await?;
+        self.replaced_expires_ms = self.store().await?;
         self.tls.is_stored.store(true, Ordering::Relaxed);
-        // The leader records which authorities the file has.
+        // The leader records what the file has.
         self.ask_leader().await.map(|_| true)
     }
 
+    /// Another process may have renewed the file, and so have superseded this one's certificate.
+    async fn adopt_file(&self) -> io::Result<()> {
+        let Some(path) = self.tls.file.clone() else { return Ok(()) };
+        let env = self.env.clone();
+        let own = self.tls.credential().subject;
+
+        if let Ok(stored) = self.env.blocking(move || Credential::load(&env, &path)).await
+            && stored.subject.id == own.id
+            && stored.subject.issued_ms > own.issued_ms
+        {
+            self.tls.replace(stored)?;
+        }
+        Ok(())
+    }
+
+    async fn is_copy(&self) -> bool {
+        let Some(marker) = self.tls.file.as_deref().map(copy_marker) else { return false };
+        let env = self.env.clone();
+        self.env.blocking(move || env.disk.read(&marker)).await.is_ok()
+    }
+
     async fn ask_leader(&mut self) -> io::Result<RenewReply> {
-        let probe = |address: String| self.ask_master(address);
+        let request = RenewRequest {
+            stored: self.is_stored(),
+            replaced_expires_ms: self.replaced_expires_ms,
+            is_copy: self.is_copy().await,
+        };
+        let probe = |address: String| self.ask_master(address, request);
         let (leader, reply) = find_leader(&self.known, self.recent.clone(), probe).await?;
         self.recent = [leader].into_iter().chain(reply.masters.iter().cloned()).collect();
         Ok(reply)
     }
 
-    async fn ask_master(&self, address: String) -> io::Result<RenewReply> {
+    async fn ask_master(&self, address: String, request: RenewRequest) -> io::Result<RenewReply> {
         // An expired certificate in a handshake would count towards an intrusion alert.
         let has_expired = self.has_expired();
         if has_expired
@@ -208,7 +251,7 @@ impl Renewer {
             return Ok(reply);
         }
 
-        match ask(&self.env, &address, self.is_stored()).await {
+        match send(&self.env, &address, request).await {
             // This machine's clock is behind.
             Err(error) if !has_expired && error.to_string().ends_with(verify::EXPIRED) => {
                 self.ask_as_expired(&address).await.map_err(|_| error)
@@ -225,18 +268,21 @@ impl Renewer {
         Ok(reply.map_err(io::Error::other)?.into_inner())
     }
 
-    async fn store(&self) -> io::Result<()> {
-        let Some(path) = self.tls.file.clone() else { return Ok(()) };
+    /// Returns the end of the certificate that the file had; 0: there is no file.
+    async fn store(&self) -> io::Result<u64> {
+        let Some(path) = self.tls.file.clone() else { return Ok(0) };
         let env = self.env.clone();
         let credential = self.tls.credential();
         let write = move || {
             let failed = |cause: &dyn std::fmt::Display| {
                 io::Error::other(format!("cannot replace {}: {cause}", path.display()))
             };
-            if Credential::load(&env, &path)?.subject.id != credential.subject.id {
+            let replaced = Credential::load(&env, &path)?.subject;
+            if replaced.id != credential.subject.id {
                 return Err(failed(&"it now holds another identity"));
             }
-            private_file::rewrite(&path, &credential.to_text()).map_err(|error| failed(&error))
+            private_file::rewrite(&path, &credential.to_text()).map_err(|error| failed(&error))?;
+            Ok(replaced.expires_ms)
         };
         self.env.blocking(write).await
     }

@@ -1,7 +1,7 @@
 //! Revocation: ends the sessions of revoked and expired identities, and publishes their ids to the chunk
 //! daemons.
 
-use super::AccessControl;
+use crate::access::AccessControl;
 use crate::leader::job::{BackgroundJob, Progress};
 use crate::leader::store_failed;
 use crate::state;
@@ -14,7 +14,7 @@ const TICK: Duration = Duration::from_millis(250);
 
 impl AccessControl {
     /// Reads the policy from the state. Returns the time at which the next identity expires.
-    pub(super) fn publish_policy(&self) -> io::Result<u64> {
+    pub(in crate::access) fn publish_policy(&self) -> io::Result<u64> {
         let now_ms = self.now_ms();
         let (active, barred): (Vec<_>, Vec<_>) = state::access::identities(&*self.namespace.kv())?
             .into_iter()

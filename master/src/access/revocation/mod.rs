@@ -1,0 +1,19 @@
+//! Revocation: its effect on sessions and chunk daemons (`enforce.rs`), and how it outlives a restore.
+//!
+//! A backup lacks what was revoked after it. So every chunk daemon keeps a *revocation list*, which only grows:
+//!
+//! ```text
+//!   state ──── revoked, replaced, signed out ────▶ leader's list ──replace──▶ each chunk daemon
+//!     ▲                                              │    ▲   ▲                   │      │
+//!     └──────────── whatever the state lacks ────────┘    │   └──once a term──────┘      │
+//!                                                         └── file ◀── restore, recover ─┘
+//! ```
+//!
+//! The leader reads a daemon's list before it replaces it, so nothing that only the daemon knows is lost. It
+//! reads the file of a restore before it serves. `list.rs` decides, `keeper.rs` acts, and `store.rs` reaches
+//! the daemons.
+
+pub(super) mod enforce;
+pub(super) mod keeper;
+mod list;
+pub(crate) mod store;

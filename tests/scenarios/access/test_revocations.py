@@ -1,0 +1,132 @@
+"""What was revoked or superseded stays so: through a restore, and after a certificate's end."""
+
+import os
+import shutil
+import time
+from pathlib import Path
+
+import pytest
+
+from harness.basics import ROOT, wait_for
+
+from .joined_cluster import JoinedCluster
+
+LIFETIME_SECONDS = 10
+
+
+def master(cluster, *arguments):
+    return cluster.run("dfs-master", "--config", cluster.config("master-1"), *arguments)
+
+
+def restore(cluster, backup):
+    cluster.kill("master-1")
+    cluster.wipe("master-1")
+    return master(cluster, "restore", backup).stdout
+
+
+def is_revoked(cluster, name):
+    return "was revoked" in cluster.dfs("--credential", name, "ls", check=False).stderr
+
+
+@pytest.fixture
+def cluster(sandbox):
+    cluster = JoinedCluster(sandbox)
+    cluster.start(cluster.join("chunkd"))
+    cluster.wait_ready()
+    return cluster
+
+
+def test_a_restored_master_refuses_revoked_identities_and_used_tokens_from_its_start(cluster):
+    for name in ("stolen", "kept"):
+        cluster.create_identity(name)
+    token = cluster.token("client")
+    master(cluster, "backup", "backup")
+
+    cluster.dfs("cluster", "join", token, "--dir", "first")
+    master(cluster, "credential", "offline", "--out", "offline")
+    cluster.dfs("--credential", "offline", "access", "renew")
+    for name in ("offline", "stolen"):
+        cluster.dfs("access", "revoke", name)
+
+    assert "valid again" not in restore(cluster, "backup")
+    cluster.kill("chunkd-1")
+    cluster.start("master-1")
+    cluster.dfs("--credential", "kept", "ls")
+    assert is_revoked(cluster, "stolen") and is_revoked(cluster, "offline")
+    cluster.refused(1, "join token is unknown", "cluster", "join", token, "--dir", "second")
+
+
+def test_a_daemon_that_was_down_brings_its_revocations_and_keeps_them_for_a_newer_backup(cluster):
+    cluster.create_identity("early")
+    master(cluster, "backup", "older")
+    cluster.create_identity("late")
+    master(cluster, "backup", "newer")
+    for name in ("early", "late"):
+        cluster.dfs("access", "revoke", name)
+
+    cluster.kill("chunkd-1")
+    assert "valid again" in restore(cluster, "older")
+    cluster.up()
+    wait_for("the revocation is back", lambda: is_revoked(cluster, "early"))
+
+    # This replaces the daemon's list, from a state that does not know `late`.
+    cluster.create_identity("other")
+    cluster.dfs("access", "revoke", "other")
+    restore(cluster, "newer")
+    cluster.start("master-1")
+    assert is_revoked(cluster, "late")
+
+
+@pytest.fixture
+def brief(sandbox):
+    """A cluster whose certificates last for seconds."""
+    os.environ["DFS_MASTER__CERTIFICATE_LIFETIME_S"] = str(LIFETIME_SECONDS)
+    return JoinedCluster(sandbox)
+
+
+def await_renewal(cluster, *names):
+    before = {name: Path(name).read_text() for name in names}
+
+    def is_renewed(name):
+        cluster.dfs("--credential", name, "access", "renew")
+        return Path(name).read_text() != before[name]
+
+    wait_for("the files are renewed", lambda: all(map(is_renewed, names)), interval=0.5)
+
+
+def await_expiry():
+    expired_at = time.time() + LIFETIME_SECONDS + 1
+    wait_for("all certificates have expired", lambda: time.time() > expired_at)
+
+
+def test_a_superseded_certificate_ends_for_good_unless_pods_start_from_it(brief):
+    def start_pod():
+        shutil.rmtree("pod/identity", ignore_errors=True)
+        os.mkdir("pod/identity")
+        entry_point = (ROOT / "deploy/dfs-container").read_text().replace("/etc/dfs", "pod")
+        brief.run("bash", "-c", entry_point, "dfs-container", "true", programs="/bin")
+
+    brief.create_identity("laptop")
+    shutil.copy("laptop", "leaked")
+    brief.create_identity("service")
+    os.makedirs("pod/secret")
+    shutil.copy("service", "pod/secret/credential")
+    start_pod()
+
+    await_renewal(brief, "laptop", "pod/identity/credential", "service")
+    await_expiry()
+    brief.refused(1, "has expired", "--credential", "leaked", "ls")
+    brief.dfs("--credential", "laptop", "ls")
+    start_pod()
+    brief.dfs("--credential", "pod/identity/credential", "ls")
+
+
+def test_every_copy_of_a_credential_returns_after_the_cluster_was_off(brief):
+    brief.create_identity("first")
+    shutil.copy("first", "second")
+
+    brief.kill("master-1")
+    await_expiry()
+    brief.up()
+    for name in ("first", "second"):
+        brief.dfs("--credential", name, "ls")
