@@ -8,6 +8,7 @@
 use super::draft::{Draft, failed};
 use super::in_bucket::BackupStore;
 use super::quorum_recovery;
+use super::restore::chunks::Verdict;
 use super::restore::original::Original;
 use super::restore::{self, Restore, Restored};
 use super::source::{Source, write_at};
@@ -17,7 +18,6 @@ use crate::storage::identity;
 use crate::{Config, StartError};
 use dfs_admin::{Answer, Policy, Request};
 use dfs_env::Env;
-use dfs_proto::access::Authentication;
 use dfs_proto::limits::BACKUP_PROGRESS_MS;
 use dfs_proto::v1::{
     BackupAndKeepRequest, BackupHold, BackupPart, BackupRequest, BucketConnection, BucketKeys,
@@ -143,50 +143,55 @@ async fn next_part(
 /// Restores a backup into this master's empty data directory. Returns a summary line.
 ///
 /// # Errors
-/// See `Restore::prepare`; `Failed` also when the cluster still serves with a master at this one's address.
+/// See `Restore::prepare`; `Failed` also when the cluster still serves with a master at this one's address,
+/// and when file data was not found. In that last case the directory is restored.
 pub async fn restore(
     env: &Env,
     config: &Config,
     file: &Path,
     discard_newer: bool,
 ) -> Result<String, StartError> {
-    restore_with_daemons(env, config, Source::at(file), discard_newer, &BTreeSet::new()).await
+    restore_with_daemons(env, config, Source::at(file), discard_newer, &BTreeSet::new(), "").await
 }
 
 /// As [`restore`]. It also looks for chunks at `daemons`, which may have moved or joined since the backup.
+/// The summary begins with `origin`.
 pub(super) async fn restore_with_daemons(
     env: &Env,
     config: &Config,
     mut source: Source,
     discard_newer: bool,
     daemons: &BTreeSet<String>,
+    origin: &str,
 ) -> Result<String, StartError> {
     source.keys = config.encryption.source.load(env).await?;
     source.keys.push(WrappingKey::of_cluster(&config.key));
     let restore = restore_of(env, config, source.clone(), discard_newer);
-    let done = restore_unless_serving(env, config, restore).await;
+    let done = restore_unless_serving(env, config, restore, daemons).await;
     restore::directory::hand_over(&config.data);
-    let (done, mut known) = done?;
+    let (done, mut known, caveat) = done?;
 
     let listed = known.iter().map(|daemon| daemon.address.clone()).collect();
     let unlisted = daemons.difference(&listed).cloned();
     known.extend(unlisted.map(|address| NodeRow { address, ..NodeRow::default() }));
-    let checked = restore::chunks::run(env, &config.key, source, known)
-        .await
-        .unwrap_or_else(|error| format!("its chunks were not checked ({error}): run `dfs fsck`"));
+    let checked =
+        restore::chunks::run(env, &config.key, source, known).await.unwrap_or_else(|error| Verdict {
+            is_incomplete: true,
+            text: format!("its chunks were not checked ({error}): run `dfs fsck`"),
+        });
 
-    let identities = if config.authentication == Authentication::Off {
-        ""
-    } else {
-        "identities that were revoked since are valid again: check `dfs access ls`; "
-    };
-    Ok(format!(
-        "{}: {} files and {} chunks as of log entry {}; this master is a group of one; {identities}{checked}",
+    let summary = format!(
+        "{origin}{}: {} files and {} chunks as of log entry {}; this master is a group of one; {caveat}{}",
         config.data.display(),
         done.files,
         done.chunks,
-        done.index
-    ))
+        done.index,
+        checked.text
+    );
+    if checked.is_incomplete {
+        return Err(failed(format!("the restore is incomplete, but the master can be started: {summary}")));
+    }
+    Ok(summary)
 }
 
 /// As [`restore`], from a tier's bucket: its newest backup, or the one with this id.
@@ -217,21 +222,24 @@ pub async fn restore_from_bucket(
         offset += length;
     }
 
-    let summary = restore_with_daemons(env, config, source, discard_newer, &BTreeSet::new()).await?;
-    Ok(format!("{description}; {summary}"))
+    restore_with_daemons(env, config, source, discard_newer, &BTreeSet::new(), &format!("{description}; "))
+        .await
 }
 
-/// Also returns the chunk daemons that the backup knows.
+/// Also returns the chunk daemons that the backup knows, and the caveat about revocations.
 async fn restore_unless_serving(
     env: &Env,
     config: &Config,
     restore: Restore,
-) -> Result<(Restored, Vec<NodeRow>), StartError> {
-    let prepared = restore.prepare(env).await?;
+    daemons: &BTreeSet<String>,
+) -> Result<(Restored, Vec<NodeRow>, &'static str), StartError> {
+    let mut prepared = restore.prepare(env).await?;
     let summary = prepared.summary.clone();
     let original = Original::new(&summary.header.membership(), summary.cluster);
     original.check(env, config).await?;
-    Ok((restore.finish(env, prepared, config.trust_clock).await?, summary.daemons))
+
+    let caveat = prepared.collect_revocations(env, config, daemons).await;
+    Ok((restore.finish(env, prepared, config.trust_clock).await?, summary.daemons, caveat))
 }
 
 fn restore_of(env: &Env, config: &Config, source: Source, discard_newer: bool) -> Restore {

@@ -25,6 +25,7 @@ use crate::storage::start_error::StartError;
 use crate::storage::state_store::opening::StoreOptions;
 use crate::{Config, state};
 use dfs_env::Env;
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, Write};
 use std::path::Path;
@@ -76,7 +77,9 @@ pub async fn recover(env: &Env, restore: Restore, config: &Config) -> Result<Res
 
     let file = dir.join(RECOVERY);
     let restore = Restore { source: Source::at(&file), ..restore };
-    let prepared = restore.prepare(env).await?;
+    let mut prepared = restore.prepare(env).await?;
+    // The survivor may lack the last revocations. A daemon that does not answer now tells when it attaches.
+    prepared.collect_revocations(env, config, &BTreeSet::new()).await;
     let restored = restore.finish(env, prepared, config.trust_clock).await?;
     fs::remove_file(&file).and_then(|()| sync_dir(&dir)).map_err(failed)?;
     Ok(restored)

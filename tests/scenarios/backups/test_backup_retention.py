@@ -38,14 +38,15 @@ def back_up(cluster, *options, name="backup"):
     return run(*cluster.command("master-1"), "backup", *options, cluster.home / name).stdout
 
 
-def restore(cluster):
+def restore(cluster, status=0):
     """Replaces the master with the backup, and returns what the restore printed."""
     cluster.kill("master-1")
     cluster.wipe("master-1")
-    report = run(*cluster.command("master-1"), "restore", cluster.home / "backup").stdout
+    done = run(*cluster.command("master-1"), "restore", cluster.home / "backup", check=False)
+    assert done.returncode == status, done
     cluster.start("master-1")
     cluster.wait_ready()
-    return report
+    return done.stderr if status else done.stdout
 
 
 def wait_status(cluster, condition):
@@ -103,6 +104,6 @@ def test_a_release_frees_the_space_and_a_restore_reports_the_missing_data(cluste
         repair_is_idle = status["repair"]["waiting"] + status["repair"]["copying"] == 0
         return repair_is_idle and status["lost_chunks"] + status["waiting_seal"] == 1
 
-    assert "DATA IS MISSING: 1 of " in restore(cluster)
+    assert "DATA IS MISSING: 1 of " in restore(cluster, status=1)
     wait_status(cluster, one_chunk_is_beyond_repair)
     cluster.wait_shown("cannot be repaired|wait for a daemon")

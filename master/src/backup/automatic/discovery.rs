@@ -58,8 +58,8 @@ pub async fn restore(
         .await
         .map_err(|error| catalog.failure(&format!("{}; --backup chooses another", error.message)))?;
 
-    let summary = commands::restore_with_daemons(env, config, source, discard_newer, &addresses).await?;
-    Ok(format!("{}; {summary}", describe(backup)))
+    let origin = format!("{}; ", describe(backup));
+    commands::restore_with_daemons(env, config, source, discard_newer, &addresses, &origin).await
 }
 
 fn describe(backup: &AutomaticBackup) -> String {

@@ -48,20 +48,30 @@ struct Tally {
     spent: Duration,
 }
 
-/// Checks a backup's chunks; returns the result in a few words.
+/// The result of the check.
+pub struct Verdict {
+    /// Daemons have answered, and some chunks are on none of them.
+    pub is_incomplete: bool,
+    pub text: String,
+}
+
+/// Checks a backup's chunks.
 pub async fn run(
     env: &Env,
     key: &ClusterKey,
     source: Source,
     mut daemons: Vec<NodeRow>,
-) -> io::Result<String> {
+) -> io::Result<Verdict> {
     let mut tally = Tally::default();
     let mut pages = Pages::open(env, source).await?;
     while let Some((page, rest)) = pages.read(env).await? {
         tally.add(env, key, &page, &mut daemons).await;
         pages = rest;
     }
-    Ok(tally.describe())
+
+    // The daemons may be started after the restore. While all are down, nothing is known.
+    let are_all_down = daemons.is_empty() && tally.silent_daemons > 0 && tally.not_found == tally.chunks;
+    Ok(Verdict { is_incomplete: tally.not_found > 0 && !are_all_down, text: tally.describe() })
 }
 
 impl Tally {

@@ -5,6 +5,7 @@ use crate::storage::disk_reserve::DiskReserve;
 use crate::storage::files::sync_dir;
 use crate::storage::identity::RESTORING;
 use crate::storage::join_marker;
+use dfs_proto::access::REVOCATIONS_FILE;
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::Path;
 use std::sync::Arc;
@@ -33,7 +34,13 @@ pub fn clear(dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         match entry.file_name().to_str().unwrap_or_default() {
-            "STATE" | "BALLAST" | "PEERS" | "RESTORING.tmp" | join_marker::FILE => {
+            "STATE"
+            | "BALLAST"
+            | "PEERS"
+            | "RESTORING.tmp"
+            | REVOCATIONS_FILE
+            | "REVOCATIONS.tmp"
+            | join_marker::FILE => {
                 fs::remove_file(entry.path())?;
             }
             name if matches!(name, "snapshots" | "log") || name.starts_with("state-") => {

@@ -15,6 +15,8 @@ pub(super) mod directory;
 pub(super) mod original;
 
 use super::source::{Source, Summary};
+use crate::Config;
+use crate::access::revocation;
 use crate::raft::log::disk::DiskLog;
 use crate::state::feature_level;
 use crate::state::restored::{Base, Restoring};
@@ -26,9 +28,11 @@ use crate::storage::raft_meta::{AppliedRow, LogId, Membership, StoredMembership,
 use crate::storage::start_error::StartError;
 use dfs_env::Env;
 use dfs_proto::FeatureLevel;
-use dfs_proto::v1::ClusterRow;
+use dfs_proto::access::{Authentication, REVOCATIONS_FILE};
+use dfs_proto::v1::{ClusterRow, SignedRevocations};
 use directory::clear;
 use openraft::{BasicNode, CommittedLeaderId};
+use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -67,6 +71,30 @@ pub struct Restored {
 pub struct Prepared {
     lock: fs::File,
     pub summary: Summary,
+    /// What the chunk daemons know to be revoked. None: none has told.
+    revocations: Option<SignedRevocations>,
+}
+
+impl Prepared {
+    /// Asks the backup's daemons and `others` what has been revoked. Returns a caveat if none answers.
+    pub async fn collect_revocations(
+        &mut self,
+        env: &Env,
+        config: &Config,
+        others: &BTreeSet<String>,
+    ) -> &'static str {
+        if config.authentication == Authentication::Off {
+            return "";
+        }
+
+        let listed = self.summary.daemons.iter().map(|daemon| daemon.address.clone());
+        self.revocations = revocation::store::collect(env, &listed.chain(others.clone()).collect()).await;
+        if self.revocations.is_some() {
+            return "";
+        }
+        "no chunk daemon has answered, so identities that were revoked since are valid again \
+         until one attaches: check `dfs access ls`; "
+    }
 }
 
 impl Restore {
@@ -88,14 +116,16 @@ impl Restore {
         prepared: Prepared,
         trust_clock: bool,
     ) -> Result<Restored, StartError> {
-        let Prepared { lock, summary } = prepared;
+        let Prepared { lock, summary, revocations } = prepared;
         let index = summary.index();
         let term = summary.header.last().map_or(0, |last| last.leader_id.term);
         if trust_clock && self.now_ms <= term {
             self.now_ms = time_beyond(term, self.now_ms);
         }
 
-        let written = self.write_data_directory(env, summary.cluster, trust_clock).await;
+        let written = self
+            .write_data_directory(env, summary.cluster, revocations.unwrap_or_default(), trust_clock)
+            .await;
         let result = match written {
             Ok(cluster) => Ok(Restored { index, files: cluster.files, chunks: cluster.chunks }),
             Err(error) => {
@@ -144,13 +174,14 @@ impl Restore {
                 format!("data directory {dir}: it is not empty (it holds {name}): restore into an empty one");
             return Err(StartError::Usage(text));
         }
-        Ok(Prepared { lock, summary })
+        Ok(Prepared { lock, summary, revocations: None })
     }
 
     async fn write_data_directory(
         &self,
         env: &Env,
         cluster: Option<ClusterRow>,
+        revocations: SignedRevocations,
         trust_clock: bool,
     ) -> io::Result<ClusterRow> {
         let cluster = cluster.ok_or_else(|| files::invalid("the backup is of an uninitialised cluster"))?;
@@ -165,6 +196,9 @@ impl Restore {
         env.blocking(move || {
             log.close();
             saved?;
+            if !revocations.lists.is_empty() {
+                replace_file(&this.dir.join(REVOCATIONS_FILE), &revocations.encode_to_vec())?;
+            }
             sync_dir(&this.dir)?;
             fs::rename(this.dir.join(RESTORING), this.dir.join("IDENTITY"))?;
             sync_dir(&this.dir)
