@@ -1,6 +1,8 @@
 //! Requests. One declaration gives a request its parser and its part of the OpenAPI description.
 //!
-//! [`Expected`] refuses whatever no field would read. An invalid value stays in its [`Field`] until the handler uses it, so the handler decides whether a
+//! [`Expected`] refuses whatever no field would read.
+//!
+//! An invalid value stays in its [`Field`] until the handler uses it, so the handler decides whether a
 //! missing file or role is reported first.
 
 use crate::http::{Failure, Field, Parameters};

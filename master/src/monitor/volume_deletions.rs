@@ -1,7 +1,7 @@
 //! Recognises the deletion of a Kubernetes volume in the audit log, which is no mass change. No I/O.
 //!
-//! The CSI controller creates the mark `DIRECTORY/deleting/ID`, removes the files below `DIRECTORY/volumes/ID`,
-//! and then removes the mark. Only those removals are exempt, and only for the admin that has made the mark.
+//! The CSI controller creates the mark `DIRECTORY/deleting/ID`, empties `DIRECTORY/volumes/ID`, and then
+//! removes the mark. Only those removals are exempt, and only for the admin that has made the mark.
 
 use dfs_proto::v1::AuditRecord;
 use lru::LruCache;

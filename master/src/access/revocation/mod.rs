@@ -1,6 +1,6 @@
 //! Revocation: its effect on sessions and chunk daemons (`enforce.rs`), and how it outlives a restore.
 //!
-//! A backup lacks what was revoked after it. So every chunk daemon keeps a *revocation list*, which only grows:
+//! A backup lacks what was revoked after it. So every chunk daemon keeps a *revocation list*:
 //!
 //! ```text
 //!   state ──── revoked, replaced, signed out ────▶ leader's list ──replace──▶ each chunk daemon
