@@ -368,8 +368,12 @@ impl system::Op {
     /// links and adoptions: the others free space or keep the cluster running.
     #[must_use]
     pub fn describe(&self) -> Execution {
+        const RENEWALS: Feature = Feature { level: FeatureLevel::V8, name: "a stored renewal or sign-out" };
+
         let feature = |level, name| Some(Feature { level, name });
         let (cost, feature) = match self {
+            Self::ChangeAccess(op) if op.records_renewals() => (Cost::Bounded, Some(RENEWALS)),
+            Self::ChangeSharing(op) if op.records_renewals_or_sign_outs() => (Cost::Bounded, Some(RENEWALS)),
             Self::ChangeAccess(_) => (Cost::Bounded, feature(FeatureLevel::V3, "access control")),
             Self::SetMaintenance(_) => (Cost::Bounded, feature(FeatureLevel::V7, "stored maintenance")),
             Self::SetLockGrant(_) => (Cost::Bounded, Some(OBJECT_LOCK)),

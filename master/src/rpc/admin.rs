@@ -46,7 +46,11 @@ async fn change_master(
         }
         MasterChange::Remove => {
             service.authorize_admin("remove master", id, now_ms, proof.clone()).await?;
-            node.remove_master(id).await.map(|known| ChangeMasterReply { id, done: true, known })
+            let removal = node.remove_master(id).await;
+            if matches!(removal, Ok(false)) {
+                gate::note_not_found();
+            }
+            removal.map(|known| ChangeMasterReply { id, done: true, known })
         }
         MasterChange::None => {
             return Err(Status::invalid_argument(
@@ -156,6 +160,9 @@ impl v1::admin_server::Admin for AdminService {
         let v1::ReleaseBackupRequest { id, now_ms, proof } = request.into_inner();
         let term = self.authorize_admin("release backup", id, now_ms, proof).await?;
         let existed = chunk_holds::release(&term.backups, id, "an operator's command").await?;
+        if !existed {
+            gate::note_not_found();
+        }
         Ok(Response::new(v1::ReleaseBackupReply { existed }))
     }
 

@@ -13,7 +13,12 @@ from scenarios.gateway.site import request
 from .browser import click, go, inspect, picture, row, submit
 
 QUERIES = ["masters", "trends", "capacity", "jobs", "backups", "mirrors", "check-stop", "audit.csv"]
-ACTIONS = ["begin-maintenance", "end-maintenance", "take-backup", "release-backup"]
+ACTIONS = {
+    "begin-maintenance": {"id": 1, "duration": "1m"},
+    "end-maintenance": {"id": 1},
+    "take-backup": {},
+    "release-backup": {"id": 1},
+}
 
 
 def ask(admin, call, **values):
@@ -28,7 +33,7 @@ def section(page, title):
 
 def test_only_admins_are_answered(user):
     assert {user.api("GET", call).status for call in QUERIES} == {403}
-    assert {user.api("POST", call, id=1, duration="1m").status for call in ACTIONS} == {403}
+    assert {user.api("POST", call, **values).status for call, values in ACTIONS.items()} == {403}
     assert {request("GET", f"{os.environ['DFS_CONSOLE_URL']}/api/{call}").status for call in QUERIES} == {401}
 
 
