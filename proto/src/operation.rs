@@ -305,12 +305,14 @@ impl v1::TreeChange {
             write_path: false,
             idempotent: false,
             execution: Execution {
-                cost: cost(self.settings_from.is_some()),
+                cost: cost(self.settings_from.is_some() || matches!(op, Some(Op::TakePlace(_)))),
                 full_disk: if deletes { FullDisk::Allowed } else { FullDisk::Refused },
                 feature: Some(if self.mirror.is_some() {
                     Feature { level: FeatureLevel::V7, name: crate::mirror::FEATURE }
                 } else if matches!(op, Some(Op::SetAuditOpens(_))) {
                     AUDIT
+                } else if matches!(op, Some(Op::TakePlace(_))) {
+                    Feature { level: FeatureLevel::V8, name: "restoring the directory of an identity" }
                 } else if self.settings_from.is_some() {
                     Feature { level: FeatureLevel::V7, name: "restoring a directory's settings" }
                 } else if self.allowance.is_some() {

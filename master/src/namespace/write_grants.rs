@@ -3,13 +3,17 @@
 
 use super::confinement::mirrors;
 use super::link::SessionLink;
+use super::state::Namespace;
 use super::{quotas, write_barrier};
+use crate::leader::store_failed;
+use crate::state::access;
 use crate::state::usage::{self, depth};
 use dfs_proto::InodeNo;
 use dfs_proto::limits::{ASYNC_NESTING_MAX, DEPTH_MAX};
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::mutation::Op;
 use dfs_proto::v1::{self, Answer, Kind, tree_change};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,6 +37,26 @@ pub fn with_own_rules(link: &SessionLink, page: &v1::DirPage) -> Vec<InodeNo> {
     dirs.filter(|dir| has_own_quotas(*dir) || mirrors::check_writable(link, *dir).is_err()).collect()
 }
 
+/// Ends the sessions whose identity has another root now. Their leases and caches are those of the old one.
+fn end_outdated_sessions(namespace: &Namespace) {
+    let identities = match access::identities(&*namespace.kv()) {
+        Ok(identities) => identities,
+        Err(error) => {
+            store_failed("reading the identities", &error);
+            return;
+        }
+    };
+    let first_sessions: BTreeMap<_, _> = identities.iter().map(|row| (row.id, row.first_session)).collect();
+
+    let mut tables = namespace.tables();
+    let sessions: Vec<_> = tables.sessions.iter().map(|(id, session)| (*id, session.identity.0)).collect();
+    for (id, identity) in sessions {
+        if first_sessions.get(&identity).is_some_and(|first| id.get() < *first) {
+            tables.evict(id);
+        }
+    }
+}
+
 /// What a mutation means for the existing write leases.
 pub struct Effects {
     growth: Option<quotas::Growth>,
@@ -40,17 +64,22 @@ pub struct Effects {
     /// The old and the new parent.
     moves: Option<(InodeNo, InodeNo)>,
     sets_quota: Option<InodeNo>,
+    moves_identities: bool,
 }
 
 impl Effects {
     pub fn of(op: &Op, is_async: bool) -> Self {
-        let mut effects = Self { growth: quotas::Growth::of(op), is_async, moves: None, sets_quota: None };
+        let growth = quotas::Growth::of(op);
+        let mut effects = Self { growth, is_async, moves: None, sets_quota: None, moves_identities: false };
         match op {
             Op::Rename(rename) if rename.parent != rename.new_parent && !is_async => {
                 effects.moves = Some((InodeNo(rename.parent), InodeNo(rename.new_parent)));
             }
             Op::Tree(v1::TreeChange { ino, op: Some(tree_change::Op::SetQuota(_)), .. }) => {
                 effects.sets_quota = Some(InodeNo(*ino));
+            }
+            Op::Tree(v1::TreeChange { op: Some(tree_change::Op::TakePlace(_)), .. }) => {
+                effects.moves_identities = true;
             }
             _ => {}
         }
@@ -61,6 +90,9 @@ impl Effects {
     pub fn applied(&self, link: &SessionLink, answer: &Answer) {
         if let (Some(dir), Some(Body::Tree(_))) = (self.sets_quota, &answer.body) {
             quotas::quota_changed(&link.namespace, dir);
+        }
+        if self.moves_identities {
+            end_outdated_sessions(&link.namespace);
         }
     }
 

@@ -132,12 +132,22 @@ impl v1::monitor_server::Monitor for AdminService {
     }
 
     async fn clear_alert(&self, request: Request<v1::ClearAlertRequest>) -> Reply<AlertsRow> {
-        let v1::ClearAlertRequest { id, delete_snapshot, now_ms, proof } = request.into_inner();
+        let v1::ClearAlertRequest { id, delete_snapshot, spare_history, now_ms, proof } =
+            request.into_inner();
         if delete_snapshot && proof.is_empty() {
             return Err(Status::failed_precondition("deleting a locked snapshot needs the cluster key"));
         }
         let purpose = if delete_snapshot { "clear alert and delete snapshot" } else { "clear alert" };
         let term = self.authorize_admin(purpose, id, now_ms, proof).await?;
+        let all = read::alerts(&*term.leader.kv()).map_err(internal)?;
+        if spare_history
+            && crate::state::room::is_lacking_without(&*term.leader.kv(), &all, id).map_err(internal)?
+        {
+            return Err(Status::failed_precondition(
+                "a history allowance is exceeded, so its oldest trash and versions would be deleted for good: \
+                 restore them, or raise it with `dfs quota set --history`",
+            ));
+        }
         term.monitor.clear_alert(id, delete_snapshot).await.map_err(|error| match error {
             LeaderError::Store(error) => internal(error),
             other => other.into(),

@@ -160,6 +160,10 @@ async fn attach(
         open(&namespace, &hello).await?
     } else {
         let session = SessionId(hello.session);
+        if session.get() < identity.first_session {
+            let text = format!("session {session} has ended, because its root directory was restored");
+            return Err(FsError::new(ErrorCode::ErrorSessionExpired, text).into());
+        }
         resume(&namespace, session, hello.nonce).await?;
         session
     };

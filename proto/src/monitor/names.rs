@@ -62,6 +62,7 @@ impl tree_change::Op {
             Self::SetVersions(_) => "set_versions",
             Self::KeepVersion(_) => "keep_version",
             Self::SetAuditOpens(_) => "set_audit_opens",
+            Self::TakePlace(_) => "restore_identity_root",
         }
     }
 }

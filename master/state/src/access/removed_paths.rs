@@ -9,7 +9,7 @@ use crate::permissions::{self, EXEC};
 use crate::rows::Inode;
 use dfs_proto::InodeNo;
 use dfs_proto::tree::InodeClass;
-use dfs_proto::v1::{Attr, ClosedAncestor, Cred, PathPermissions, Scope, TrashRow};
+use dfs_proto::v1::{Attr, ClosedAncestor, ClosedOnPath, Cred, PathPermissions, Scope, TrashRow};
 use prost::Message;
 use std::collections::BTreeMap;
 use std::io;
@@ -38,20 +38,41 @@ pub(crate) fn record(
 
     for ino in ancestors {
         let Some(dir) = tx.find_inode(InodeNo(*ino))? else { return Ok(None) };
-        let Attr { uid, gid, mode, has_acl, .. } = dir.attr;
-        let admits_all = mode & GROUP_EXEC != 0 && mode & EXEC != 0 && !has_acl;
-        if uid != owner && !admits_all {
-            let acl = if has_acl { tx.xattr(dir.ino(), acl::ACCESS)? } else { None };
-            path.closed.push(ClosedAncestor {
-                ino: *ino,
-                uid,
-                gid,
-                mode,
-                acl: acl.unwrap_or_default().into(),
-            });
+        if dir.attr.uid != owner {
+            path.closed.extend(if_closed(tx, &dir)?);
         }
     }
     Ok((path.encoded_len() <= RECORD_BYTES_MAX).then_some(path))
+}
+
+/// A directory's permissions, unless every user can search it.
+fn if_closed(tx: &Tx<'_>, dir: &Inode) -> io::Result<Option<ClosedAncestor>> {
+    let Attr { ino, uid, gid, mode, has_acl, .. } = dir.attr;
+    if mode & GROUP_EXEC != 0 && mode & EXEC != 0 && !has_acl {
+        return Ok(None);
+    }
+
+    let acl = if has_acl { tx.xattr(dir.ino(), acl::ACCESS)? } else { None };
+    Ok(Some(ClosedAncestor { ino, uid, gid, mode, acl: acl.unwrap_or_default().into() }))
+}
+
+/// The directories of an entry's path below `base` that keep some users out. One that is gone has the
+/// permissions that the entry records, if any.
+pub(crate) fn closed_below(tx: &Tx<'_>, row: &TrashRow, base: InodeNo) -> io::Result<Vec<ClosedOnPath>> {
+    let recorded = row.permissions.as_ref().map_or(&[][..], |path| &path.closed);
+    let below = row.ancestors.iter().skip_while(|dir| **dir != base.get()).skip(1);
+
+    let mut closed = Vec::new();
+    for (ino, depth) in below.zip(1..) {
+        let permissions = match tx.find_inode(InodeNo(*ino))? {
+            Some(dir) => if_closed(tx, &dir)?,
+            None => recorded.iter().find(|dir| dir.ino == *ino).cloned(),
+        };
+        if permissions.is_some() {
+            closed.push(ClosedOnPath { depth, permissions });
+        }
+    }
+    Ok(closed)
 }
 
 fn admitted(dir: &ClosedAncestor, user: &Cred) -> bool {

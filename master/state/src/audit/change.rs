@@ -205,7 +205,7 @@ fn detail(op: &Op, level: FeatureLevel) -> String {
             Tree::PurgeTrash(purge) => vec![named("entries", Some(purge.keys.len()))],
             Tree::SetVersions(count) => vec![named("versions", Some(count))],
             Tree::SetAuditOpens(on) => text(if *on { b"on" } else { b"off" }),
-            Tree::KeepVersion(_) => Vec::new(),
+            Tree::KeepVersion(_) | Tree::TakePlace(_) => Vec::new(),
         },
         _ => Vec::new(),
     };

@@ -10,6 +10,7 @@ pub(crate) mod history;
 pub mod mirrors;
 pub(crate) mod namespace;
 pub mod object_lock;
+pub(crate) mod restore;
 pub(crate) mod session;
 mod storage_report;
 pub(crate) mod time;

@@ -7,6 +7,7 @@ use crate::keys::tag;
 use crate::ops::history::{charge, handovers, placement, preserve, release, snapshots, trim, versions};
 use crate::ops::mirrors;
 use crate::ops::namespace::{adoption, trash};
+use crate::ops::restore::identity_roots;
 use crate::rows::{OpResult, refused};
 use crate::usage::{self, accounting, policy};
 use dfs_proto::InodeNo;
@@ -38,6 +39,7 @@ pub fn change(s: &mut ApplyContext<'_>, by: &Caller<'_>, change: &v1::TreeChange
             None => policy::set_quota(s, by, &inode, change, *op)?,
         },
         Some(Op::SetTrash(op)) => policy::set_trash(s, by, &inode, op.seconds)?,
+        Some(Op::TakePlace(op)) => identity_roots::take_place(s, by, &inode, *op)?,
         Some(Op::SetAuditOpens(on)) => policy::set_audit_opens(s, by, &inode, *on)?,
         Some(Op::SetVersions(count)) => versions::set(s, by, inode, *count)?,
         Some(Op::KeepVersion(op)) => return versions::closed(s, inode, op.before_restore),

@@ -9,6 +9,7 @@ use crate::ops::history::release::Heirs;
 use crate::ops::history::snapshots;
 use crate::ops::namespace::adoption;
 use crate::ops::namespace::trash_listing::Listing;
+use crate::ops::restore::{identity_roots, room};
 use crate::ops::storage_report;
 use crate::permissions::{self, EXEC, READ};
 use crate::rows::{Inode, OpResult, refused};
@@ -45,6 +46,14 @@ pub fn answer(
     match Topic::try_from(query.topic) {
         _ if !request.inode.ino().is_live() => {
             refused(ErrorCode::ErrorNotSupported, "the path is inside a snapshot")
+        }
+        Ok(Topic::HistoryRoom) => {
+            let room = room::for_change(tx, hash_key, cred, &request.inode, &query.name)?;
+            Ok(TreeReport { room: Some(room), ..TreeReport::default() })
+        }
+        Ok(Topic::AwaitedRoots) => {
+            let awaited_roots = identity_roots::awaited(tx, cluster.now.map_or(0, v1::Timestamp::millis))?;
+            Ok(TreeReport { awaited_roots, ..TreeReport::default() })
         }
         Ok(Topic::Usage) => request.usage(),
         Ok(Topic::Snapshots) => request.snapshots(root),

@@ -17,6 +17,7 @@ use crate::history::trash::index::{self, Bits};
 use crate::keys::{self, tag};
 use crate::kv::{Kv, Tx};
 use crate::ops::namespace::orphan::{self, Orphan};
+use crate::ops::restore::losses::Losses;
 use crate::rows::{Inode, OpResult, refused};
 use crate::usage::removed_settings;
 use dfs_proto::InodeNo;
@@ -127,7 +128,9 @@ pub(crate) fn record(
         row.directory_mtime = deletion.directory_mtime;
         row.permissions = removed_paths::record(&s.tx, deletion.by, inode.attr.uid, &row.ancestors)?;
         if inode.is_dir() {
-            row.settings = removed_settings::of(s.directories.get(&s.tx, inode.ino())?);
+            let directory = s.directories.get(&s.tx, inode.ino())?;
+            row.settings = removed_settings::of(directory);
+            row.losses.clone_from(&directory.losses);
         }
 
         // A hard link in a closed directory must not hide a name that the owner could reach.
@@ -164,6 +167,7 @@ pub(crate) fn purge(
 
     let mut orphans = Vec::new();
     let mut purged = Bits::default();
+    let mut losses = Losses::default();
     for entry in op.keys.iter().copied() {
         let key = trash(entry);
         let Some(row) = s.tx.row::<TrashRow>(&key)? else { continue };
@@ -172,6 +176,11 @@ pub(crate) fn purge(
             && !(path_below(&row, base).is_some() && trash_viewer::is_own(&s.tx, cred, base, inode)?)
         {
             continue;
+        }
+
+        // A user purges what is restored, or no longer wanted.
+        if user.is_none() {
+            losses.add(&row);
         }
 
         s.tx.delete(key);
@@ -195,5 +204,6 @@ pub(crate) fn purge(
     }
 
     purged.clear(&mut s.tx)?;
+    losses.record(s)?;
     Ok(TreeReport { orphans, ..TreeReport::default() })
 }

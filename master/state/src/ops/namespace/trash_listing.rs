@@ -1,19 +1,23 @@
 //! Pages of the trash, as one user sees it.
 
+use crate::access::removed_paths;
 use crate::access::trash_viewer::Viewer;
 use crate::history::keys::trash;
 use crate::history::trash::index::{self, PAGE, Search, Subject};
 use crate::history::trash::{path_below, read_row};
 use crate::keys::{self, tag};
 use crate::kv::Tx;
+use crate::ops::restore::losses;
 use bytes::Bytes;
 use dfs_proto::InodeNo;
 use dfs_proto::tree::{InodeClass, is_within};
 use dfs_proto::v1::removal::Cause;
 use dfs_proto::v1::{self, Cred, TrashItem, TrashKey, TrashPage, TrashRow, TreeState};
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::io;
 
-/// Entries without a mark count as removed together if they are this close.
+/// Names that no listing has preceded count as removed together if they are this close.
 const TOGETHER_MS: u64 = 1000;
 
 pub struct Listing<'l> {
@@ -92,12 +96,21 @@ impl Listing<'_> {
             }
         }
 
+        let is_for_restore = self.query.trash.is_some_and(|options| options.for_restore);
+        let mut surroundings = BTreeMap::new();
         let mut items = Vec::new();
         for (key, row, path) in visible {
             let may_fold = folds_trees && path != top;
             if may_fold && self.is_inside_tree(row)? {
                 continue;
             }
+
+            // The entries of one directory have the same, except for the directory at the top itself.
+            let around = match surroundings.entry((&row.ancestors, (path == top).then_some(row.ino))) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(new) if is_for_restore => new.insert(self.surroundings(row)?),
+                Entry::Vacant(new) => new.insert(TrashItem::default()),
+            };
 
             let shown = self.tx.find_inode(InodeClass::Trash(InodeNo(row.ino)).number())?;
             let entry = v1::TrashEntry {
@@ -115,9 +128,24 @@ impl Listing<'_> {
                 tally: self.latest_tally(row)?,
                 contents: shown.map(|shown| shown.tallies).unwrap_or_default(),
                 is_shared: hidden.iter().any(|other| were_removed_together(row, other)),
+                ..around.clone()
             });
         }
         Ok(items)
+    }
+
+    /// An item with only what it says of the directories above an entry.
+    fn surroundings(&self, row: &TrashRow) -> io::Result<TrashItem> {
+        let depth = self.query.name.split(|byte| *byte == b'/').filter(|name| !name.is_empty()).count();
+        let top =
+            row.ancestors.iter().chain([&row.ino]).skip_while(|dir| **dir != self.base.get()).nth(depth);
+        let losses = match top {
+            Some(top) => losses::below(self.tx, InodeNo(*top))?,
+            None => Vec::new(),
+        };
+
+        let closed = removed_paths::closed_below(self.tx, row, self.base)?;
+        Ok(TrashItem { closed, losses, ..TrashItem::default() })
     }
 
     /// The directory's tally also counts the names after this entry, but later removals displace it.
@@ -145,9 +173,7 @@ impl Listing<'_> {
 
 fn were_removed_together(one: &TrashRow, other: &TrashRow) -> bool {
     let time = |row: &TrashRow| row.deleted.map_or(0, v1::Timestamp::millis);
-    match (one.removal, other.removal) {
-        (Some(one), Some(other)) => one.id != 0 && one.id == other.id,
-        (None, None) => time(one).abs_diff(time(other)) <= TOGETHER_MS,
-        _ => false,
-    }
+    let [first, second] = [one, other].map(|row| row.removal.unwrap_or_default());
+    let are_named = first.cause() == Cause::Named && second.cause() == Cause::Named;
+    (first.id != 0 && first.id == second.id) || (are_named && time(one).abs_diff(time(other)) <= TOGETHER_MS)
 }

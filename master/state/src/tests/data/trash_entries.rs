@@ -154,7 +154,7 @@ proptest! {
 
             numbers.retain(|number| (3..21).contains(number));
             numbers.reverse();
-            let options = TrashQuery { after: 2, before: Some(21), newest_first: true, trees: false };
+            let options = TrashQuery { after: 2, before: Some(21), newest_first: true, ..TrashQuery::default() };
             assert_eq!(t.list(&root(), ROOT, &"/d".repeat(depth), options).0, numbers);
         }
     }
