@@ -155,11 +155,19 @@ impl Tenants {
         // A confirmation counts from the question, because its answer may be delayed.
         let asked_at = Instant::now();
         if let Some(tenant) = known {
-            if tenant.confirmed_at.lock().elapsed() > CONFIRMATION_TTL {
-                self.refresh(&tenant).await?;
-                *tenant.confirmed_at.lock() = asked_at;
+            if tenant.confirmed_at.lock().elapsed() <= CONFIRMATION_TTL {
+                return Ok(tenant);
             }
-            return Ok(tenant);
+
+            match self.refresh(&tenant).await {
+                Ok(()) => {
+                    *tenant.confirmed_at.lock() = asked_at;
+                    return Ok(tenant);
+                }
+                // The identity has another root now.
+                Err(error) if error.code == ErrorCode::ErrorStale => {}
+                Err(error) => return Err(error),
+            }
         }
 
         if is_throttled && !self.identities().await?.iter().any(|valid| valid.id == identity) {
@@ -194,7 +202,8 @@ impl Tenants {
     /// Drops the tenant if the leader refuses it, but not if the leader is unreachable.
     async fn refresh(&self, tenant: &Arc<Tenant>) -> FsResult<()> {
         tenant.delegation.refresh().await.inspect_err(|error| {
-            if matches!(error.code, ErrorCode::ErrorNotFound | ErrorCode::ErrorAccess) {
+            if matches!(error.code, ErrorCode::ErrorNotFound | ErrorCode::ErrorAccess | ErrorCode::ErrorStale)
+            {
                 self.by_identity.lock().remove(&tenant.delegation.identity.id);
                 tokio::spawn(Arc::clone(tenant).close());
             }

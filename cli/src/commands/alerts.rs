@@ -1,16 +1,12 @@
 //! `dfs alerts`: lists and clears intrusion alerts.
 
+use super::undo;
 use crate::admin::KeyFile;
 use crate::context::Context;
-use crate::error::{CliError, print_error};
-use crate::file_access::Remote;
 use crate::output::table;
 use crate::{Result, format, json};
-use dfs_client::InodeNo;
-use dfs_client::v1::{Alert, AlertsRow, ClearAlertRequest, HistoryAccount, ListAlertsRequest, Timestamp};
-use dfs_proto::quota::Account;
+use dfs_client::v1::{Alert, AlertsRow, ClearAlertRequest, ListAlertsRequest, Timestamp};
 use std::collections::BTreeSet;
-use std::io::IsTerminal;
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
@@ -40,12 +36,14 @@ pub async fn run(context: &Context, Args { key, command }: Args) -> Result {
     let admin = context.admin()?.with_key(key);
 
     if let Some(Command::Clear { id, delete_snapshot, force }) = command {
-        if !force {
-            let all = admin.call(ListAlertsRequest::default()).await?;
-            check_allowances(context, &all, id).await?;
-        }
+        let request = ClearAlertRequest { id, delete_snapshot, spare_history: !force, ..Default::default() };
+        admin.call(request).await.map_err(|error| match error.code() {
+            Some(tonic::Code::FailedPrecondition) if !force => {
+                undo::needs_force("clearing the alert", &error.to_string())
+            }
+            _ => error.into(),
+        })?;
 
-        admin.call(ClearAlertRequest { id, delete_snapshot, ..Default::default() }).await?;
         let cleared = json::AlertCleared { id, open: false };
         return context.output.summary(&cleared, &format!("alert {id} is closed"));
     }
@@ -58,46 +56,6 @@ pub async fn run(context: &Context, Args { key, command }: Args) -> Result {
             .summary(&alerts.iter().map(|alert| to_json(&all, alert)).collect::<Vec<_>>(), "no alerts");
     }
     context.output.text(&table(&HEADINGS, &alerts.iter().map(|alert| row(&all, alert)).collect::<Vec<_>>()))
-}
-
-/// Refuses on a terminal if protected data would be deleted at once. A script only gets a warning.
-async fn check_allowances(context: &Context, all: &AlertsRow, id: u64) -> Result {
-    let is_open = all.alerts.iter().any(|alert| alert.id == id && alert.open);
-    let accounts: Vec<_> = all.protections_of(id).filter_map(|one| one.account).collect();
-    if !is_open || accounts.is_empty() {
-        return Ok(());
-    }
-
-    let find_excess = async |remote: &Remote| {
-        for account in accounts {
-            if is_exceeded(remote, account).await == Some(true) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    };
-    // The cluster key alone can clear an alert, but opens no session.
-    if !context.with_remote(find_excess).await.unwrap_or(false) {
-        return Ok(());
-    }
-
-    let loss = "a history allowance is exceeded, so its oldest trash and versions are deleted for good";
-    if std::io::stderr().is_terminal() {
-        let remedy = "restore them, raise it with `dfs quota set --history`, or confirm with --force";
-        return Err(CliError::failed("clearing the alert", format!("{loss}: {remedy}")));
-    }
-    print_error(&format!("warning: clearing the alert: {loss}"));
-    Ok(())
-}
-
-/// None: the allowance is gone or cannot be read.
-async fn is_exceeded(remote: &Remote, HistoryAccount { dir, subject }: HistoryAccount) -> Option<bool> {
-    let account = Account::from_number(subject)?;
-    let usages = remote.client.usage_by_account(&remote.cred, InodeNo(dir), account..=account).await.ok()?;
-    let history = usages.first()?.history?;
-
-    let limits = history.limits?;
-    Some(history.bytes > limits.bytes.unwrap_or(u64::MAX) || history.rows > limits.rows.unwrap_or(u64::MAX))
 }
 
 const HEADINGS: [&str; 11] = [

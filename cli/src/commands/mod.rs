@@ -36,7 +36,6 @@ mod mv;
 mod node;
 mod put;
 mod quota;
-mod restore_check;
 mod rm;
 mod set;
 mod snapshot;

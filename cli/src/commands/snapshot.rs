@@ -1,8 +1,8 @@
 //! `dfs snapshot`: takes, lists, compares, restores, locks, schedules and deletes snapshots of directories.
 
-use super::{restore_check, snapshot_diff, undo};
+use super::{snapshot_diff, undo};
 use crate::context::Context;
-use crate::error::{About, CliError, print_error};
+use crate::error::{About, CliError};
 use crate::file_access::{Last, Remote, components, join};
 use crate::output::table;
 use crate::typed_path::Needs;
@@ -10,7 +10,7 @@ use crate::{Result, arguments, format, json};
 use bytes::Bytes;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use dfs_client::InodeNo;
-use dfs_client::history::{NewFiles, Target};
+use dfs_client::history::{NewFiles, RestoreOptions, Target};
 use dfs_client::v1::tree_change::Op;
 use dfs_client::v1::tree_query::Topic;
 use dfs_client::v1::{self, Attr, Kind, Period, Schedule, Snapshot, Timestamp, TreeReport};
@@ -18,7 +18,6 @@ use dfs_env::duration;
 use dfs_proto::limits::NAME_MAX;
 use dfs_proto::tree::SNAPSHOTS_DIR;
 use std::ffi::OsString;
-use std::io::IsTerminal;
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
@@ -65,9 +64,8 @@ pub enum Command {
         /// Do not remove the files that the snapshot lacks
         #[arg(long)]
         keep_new: bool,
-        /// Restore even if the history allowance cannot keep the newer files
-        #[arg(long)]
-        force: bool,
+        #[command(flatten)]
+        consent: undo::Consent,
     },
     /// Prevent the deletion of a snapshot by any user, including root; a lock can only be extended
     Lock {
@@ -158,21 +156,16 @@ impl LockEnd {
         }
     }
 
-    /// A person must spell the unit out. A script only gets a warning, or its snapshots would stop.
+    /// The unit must be spelt out.
     fn check_unit(self) -> Result {
         if !self.has_ambiguous_unit {
             return Ok(());
         }
 
-        let line = format!(
+        Err(CliError::Usage(format!(
             "M means months, and a lock until {} cannot be shortened: write 'months' or 'min'",
             format::utc_seconds(Some(self.time))
-        );
-        if std::io::stderr().is_terminal() {
-            return Err(CliError::Usage(line));
-        }
-        print_error(&format!("warning: {line}"));
-        Ok(())
+        )))
     }
 }
 
@@ -241,17 +234,10 @@ pub async fn run(context: &Context, remote: &Remote, mut command: Command) -> Re
             )
             .await;
         }
-        Command::Restore { snapshot, path, to, keep_new, force } => {
-            return restore(
-                context,
-                remote,
-                &snapshot,
-                path,
-                to,
-                if keep_new { NewFiles::Keep } else { NewFiles::Remove },
-                force,
-            )
-            .await;
+        Command::Restore { snapshot, path, to, keep_new, consent } => {
+            let new_files = if keep_new { NewFiles::Keep } else { NewFiles::Remove };
+            let options = RestoreOptions { new_files, ..consent.into() };
+            return restore(context, remote, &snapshot, path, to, options).await;
         }
         Command::Schedule(args) => return schedule(context, remote, args).await,
     };
@@ -324,8 +310,7 @@ async fn restore(
     snapshot: &Named,
     path: Option<OsString>,
     to: Option<OsString>,
-    new_files: NewFiles,
-    force: bool,
+    options: RestoreOptions,
 ) -> Result {
     let dir = snapshot.dir.as_bytes();
     let path = path.as_ref().map_or(&b"."[..], |path| path.as_bytes());
@@ -349,16 +334,18 @@ async fn restore(
         )));
     };
 
-    if to.is_none() && dfs_proto::monitor::alerts::is_of_removed_directory(&snapshot.name) {
+    let shows_removed_dir = dfs_proto::monitor::alerts::is_of_removed_directory(&snapshot.name);
+    if to.is_none() && shows_removed_dir {
         return Err(CliError::Usage("this snapshot shows a removed directory: restore it with --to".into()));
     }
 
-    let mut source = snapshot_root(remote, dir, &snapshot.name).await?;
+    let root = snapshot_root(remote, dir, &snapshot.name).await?;
+    let mut source = root;
     let mut steps = Vec::new();
     for name in names {
-        steps.push((source, Bytes::copy_from_slice(name)));
         let found = remote.client.lookup(&remote.cred, InodeNo(source.ino), name).await;
         source = found.about(format!("{} in the snapshot", format::name(path)))?;
+        steps.push((Bytes::copy_from_slice(name), source));
     }
 
     let place = match &to {
@@ -371,17 +358,14 @@ async fn restore(
 
     let shown = place.shown();
     let history = remote.history();
-    let mut target = Target { dir: place.parent, name: place.name.into(), path: place.path };
-    let mut live = place.attr;
-    for (parent, name) in steps.into_iter().filter(|_| to.is_none()) {
-        (target, live) =
-            history.descend(&parent, &target, live, name).await.about(format::name(&target.path))?;
-    }
-
-    if let Some(live) = live.filter(|_| !force) {
-        restore_check::check(remote, target.dir, source, live, new_files).await?;
-    }
-    undo::report(context, history.restore_snapshot(source, target, live, new_files).await.about(shown)?)
+    let target = Target { dir: place.parent, name: place.name.into(), path: place.path };
+    let outcome = if to.is_some() {
+        let options = RestoreOptions { is_copy: !shows_removed_dir, ..options };
+        history.restore_snapshot(source, target, None, options).await
+    } else {
+        history.restore_snapshot_path(root, &steps, target, place.attr, options).await
+    };
+    undo::report(context, undo::about_restore(outcome, &shown)?)
 }
 
 async fn schedule(context: &Context, remote: &Remote, args: ScheduleArgs) -> Result {

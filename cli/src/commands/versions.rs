@@ -1,8 +1,8 @@
 //! `dfs versions`: lists, reads and restores the earlier contents of a file.
 
-use super::cat;
+use super::{cat, undo};
 use crate::context::Context;
-use crate::error::{About, CliError};
+use crate::error::{CliError, print_error};
 use crate::file_access::{Last, Remote};
 use crate::output::table;
 use crate::{Result, format, json};
@@ -19,7 +19,12 @@ pub enum Command {
     /// Write a version to standard output
     Cat(Choice),
     /// Give a file the content of one of its versions
-    Restore(Choice),
+    Restore {
+        #[command(flatten)]
+        choice: Choice,
+        #[command(flatten)]
+        consent: undo::Consent,
+    },
 }
 
 #[derive(clap::Args, Debug)]
@@ -30,9 +35,10 @@ pub struct Choice {
 }
 
 pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result {
-    let (Command::Ls { file } | Command::Cat(Choice { file, .. }) | Command::Restore(Choice { file, .. })) =
-        &command;
-    if matches!(command, Command::Restore(_)) {
+    let (Command::Ls { file }
+    | Command::Cat(Choice { file, .. })
+    | Command::Restore { choice: Choice { file, .. }, .. }) = &command;
+    if matches!(command, Command::Restore { .. }) {
         remote.refuse_ambiguous(&[file]).await?;
     }
 
@@ -72,9 +78,17 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
             cat::download(remote, &progress).stream(path, &version, &mut tokio::io::stdout()).await?;
             Ok(())
         }
-        Command::Restore(choice) => {
+        Command::Restore { choice, consent } => {
             let (number, version) = choose(choice)?;
-            remote.history().restore_version(InodeNo(file.ino), &version).await.about(place.shown())?;
+            let outcome =
+                remote.history().restore_version_with(InodeNo(file.ino), &version, (*consent).into()).await;
+            if undo::about_restore(outcome, &place.shown())?.kept_closed > 0 {
+                print_error(&format!(
+                    "{} is now closed to those who could not read that version",
+                    place.shown()
+                ));
+            }
+
             context.output.summary(
                 &json::RestoredVersion { path: json::Name::new(path), number },
                 &format!("restored version {number}"),

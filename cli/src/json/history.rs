@@ -78,7 +78,7 @@ pub struct Restored {
     pub restored: u64,
     /// The paths that were removed because the snapshot lacks them.
     pub removed: u64,
-    /// The paths that could not be restored. Standard error names them.
+    /// The paths that could not be restored, or not with all their attributes. Standard error names them.
     pub failed: usize,
     /// The entries that stay in the trash because they were removed earlier than the rest.
     pub older: u64,

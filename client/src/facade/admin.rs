@@ -82,8 +82,11 @@ impl Admin {
 
     /// Closes an alert: expiry continues, and its identity can write again. This does not delete its
     /// snapshot.
+    ///
+    /// # Errors
+    /// `ErrorInvalid` if a history allowance would then delete what the alert protects.
     pub async fn clear_alert(&self, id: u64) -> FsResult<()> {
-        self.call(v1::ClearAlertRequest { id, ..Default::default() }).await.map(drop)
+        self.call(v1::ClearAlertRequest { id, spare_history: true, ..Default::default() }).await.map(drop)
     }
 
     /// Passes each block of the audit log to `each`, from `since_ms` (Unix time) to the log's present end.

@@ -2,7 +2,9 @@
 
 use super::{FileSystem, Inode, to_completion};
 use crate::Removal;
-use crate::history::{History, NewFiles, Restored, Selection, Target, TrashListing};
+use crate::history::{
+    Forecast, History, NewFiles, RestoreOptions, Restored, Selection, Target, TrashListing,
+};
 use bytes::Bytes;
 use dfs_proto::v1::tree_query::Topic;
 use dfs_proto::v1::{SetAttr, Snapshot, TrashEntry, TrashKey};
@@ -29,6 +31,11 @@ impl FileSystem {
     /// The same in pages.
     pub fn list_trash(&self, path: impl AsRef<[u8]>) -> TrashListing {
         self.history().list_trash(&trash_path(path.as_ref()))
+    }
+
+    /// Begins to find out what the trash would keep of a removal.
+    pub fn forecast(&self) -> Forecast {
+        self.history().forecast()
     }
 
     /// The same session and user, for removing one tree. A restore from the trash brings back all that was
@@ -98,27 +105,34 @@ impl Inode {
         let source = snapshot.attr;
         let live = self.set(SetAttr { uid: Some(source.uid), ..SetAttr::default() }).await?;
         let target = Target { dir: InodeNo(live.parent), name: Bytes::new(), path: Vec::new() };
-        to_completion(async move {
-            fs.history().restore_snapshot(source, target, Some(live), NewFiles::Remove).await
-        })
-        .await
+        let options =
+            RestoreOptions { new_files: NewFiles::Remove, force: true, reopen: true, is_copy: true };
+        to_completion(async move { fs.history().restore_snapshot(source, target, Some(live), options).await })
+            .await
     }
 
-    /// Brings back an entry of [`Inode::history`]. A directory keeps the files that the snapshot lacks.
+    /// Brings back an entry of [`Inode::history`]. A directory keeps the files that the snapshot lacks, and
+    /// nobody gains access to anything.
+    ///
+    /// # Errors
+    /// [`NEEDS_FORCE`](crate::history::NEEDS_FORCE) if history could not keep what it replaces. The outcome lists
+    /// the paths that failed.
     pub async fn restore(&self, earlier: &Self) -> FsResult<Restored> {
+        self.restore_with(earlier, RestoreOptions::default()).await
+    }
+
+    /// The same with options.
+    pub async fn restore_with(&self, earlier: &Self, options: RestoreOptions) -> FsResult<Restored> {
         let live = self.clone();
         let earlier = earlier.clone();
         to_completion(async move {
             let history = live.fs.history();
             if !(live.is_dir() && earlier.is_dir()) {
                 live.check_writable().await?;
-                return history
-                    .restore_version(live.ino(), &earlier.attr)
-                    .await
-                    .map(|()| Restored { restored: 1, ..Restored::default() });
+                return history.restore_version_with(live.ino(), &earlier.attr, options).await;
             }
             let target = Target { dir: InodeNo(live.attr.parent), name: Bytes::new(), path: Vec::new() };
-            history.restore_snapshot(earlier.attr, target, Some(live.attr), NewFiles::Keep).await
+            history.restore_snapshot(earlier.attr, target, Some(live.attr), options).await
         })
         .await
     }

@@ -1,8 +1,12 @@
 //! Cloning one inode: its data by reference, and its attributes as far as the user may set them.
 
+use super::diff::is_same_inode;
+use super::model::{Model, rights_on};
 use super::{History, Target};
 use crate::{OpenFile, OpenFlags};
 use bytes::Bytes;
+use dfs_proto::object_lock::{self, FLAG_PINNED, ObjectLock};
+use dfs_proto::posix::attr::FLAG_IMMUTABLE;
 use dfs_proto::posix::credentials::PRIVILEGED;
 use dfs_proto::tree::RESTORE_PREFIX;
 use dfs_proto::v1::{self, Attr, ErrorCode, Kind, SetAttr, tree_change};
@@ -13,6 +17,29 @@ pub(super) fn if_permitted<T>(result: FsResult<T>) -> FsResult<bool> {
     match result {
         Err(error) if error.code == ErrorCode::ErrorNotPermitted => Ok(false),
         result => result.map(|_| true),
+    }
+}
+
+/// An attribute that the user may not restore.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Shortcoming {
+    Owner,
+    Group,
+    Xattrs,
+    Mode,
+    Flags,
+}
+
+impl From<Shortcoming> for FsError {
+    fn from(shortcoming: Shortcoming) -> Self {
+        let name = match shortcoming {
+            Shortcoming::Owner => "owner",
+            Shortcoming::Group => "group",
+            Shortcoming::Xattrs => "xattrs or ACLs",
+            Shortcoming::Mode => "mode",
+            Shortcoming::Flags => "inode flags",
+        };
+        Self::new(ErrorCode::ErrorNotPermitted, format!("it is restored without its {name}"))
     }
 }
 
@@ -31,37 +58,6 @@ impl Target {
 }
 
 impl History<'_> {
-    /// Gives a file the content of one of its versions. The file keeps its inode and permissions, and gains a
-    /// version.
-    ///
-    /// # Errors
-    /// `ErrorAccess`, `ErrorQuota`, and the session's.
-    pub async fn restore_version(self, file: InodeNo, version: &Attr) -> FsResult<()> {
-        let open =
-            self.client.open(self.cred, file, OpenFlags { write: true, ..OpenFlags::default() }).await?;
-        let restore = async {
-            let keep = |before_restore| {
-                self.client.change_tree(
-                    self.cred,
-                    file,
-                    tree_change::Op::KeepVersion(v1::KeepVersion { before_restore }),
-                )
-            };
-
-            // No close has kept the current content if its writer crashed.
-            keep(true).await?;
-            self.clone_data(version, &open).await?;
-            let resize =
-                SetAttr { ino: file.get(), size: Some(version.size), by_handle: true, ..SetAttr::default() };
-            self.client.setattr(self.cred, resize).await?;
-
-            keep(false).await.map(drop)
-        };
-
-        let restored = restore.await;
-        restored.and(self.client.release(open).await)
-    }
-
     /// Clones all data of a file to the start of another.
     ///
     /// # Errors
@@ -81,33 +77,41 @@ impl History<'_> {
         cloned.and(self.client.release(from).await)
     }
 
-    /// Makes sure that a live directory exposes what is restored into it to no user that `source` excluded.
-    /// Creates it if it is missing.
-    pub(super) async fn prepare_directory(
-        self,
-        source: &Attr,
-        target: &Target,
-        live: Option<Attr>,
-    ) -> FsResult<Attr> {
-        let dir = match live {
-            Some(dir) => self.check_owner(source, &dir).map(|()| dir)?,
-            None => self.client.create(self.cred, target.create(Kind::Dir)).await?.attr,
-        };
-        let uid = Some(source.uid).filter(|uid| *uid != dir.uid);
-        let wider = dir.mode & !source.mode & 0o077;
-        if uid.is_some() || wider != 0 {
-            let narrow = SetAttr { ino: dir.ino, uid, mode: Some(dir.mode & !wider), ..SetAttr::default() };
-            if_permitted(self.client.setattr(self.cred, narrow).await)?;
+    /// A private directory, which has the owner of `source` if the user may set that.
+    pub(super) async fn create_directory(self, target: &Target, source: Option<&Attr>) -> FsResult<Attr> {
+        let dir = self.client.create(self.cred, target.create(Kind::Dir)).await?.attr;
+        if let Some(source) = source.filter(|source| source.uid != dir.uid) {
+            let chown = SetAttr { ino: dir.ino, uid: Some(source.uid), ..SetAttr::default() };
+            if_permitted(self.client.setattr(self.cred, chown).await)?;
+        }
+        Ok(dir)
+    }
+
+    /// Makes sure that a live directory exposes what is restored into it to no user that `model` excludes.
+    pub(super) async fn close_directory(self, model: &Model, live: &Attr) -> FsResult<()> {
+        let mode = self.permissions(live).await?.mode_within(&model.permissions(), rights_on(live));
+        let uid = Some(model.attr.uid).filter(|uid| *uid != live.uid);
+        let unchanged = SetAttr { ino: live.ino, ..SetAttr::default() };
+        if uid.is_some() {
+            if_permitted(self.client.setattr(self.cred, SetAttr { uid, ..unchanged }).await)?;
         }
 
-        Ok(dir)
+        let chmod = SetAttr { mode: Some(mode), ..unchanged };
+        let is_closed = mode == live.mode || if_permitted(self.client.setattr(self.cred, chmod).await)?;
+        // The owner of the same directory has opened it, for what it had too.
+        if is_closed || is_same_inode(&model.attr, live) {
+            return Ok(());
+        }
+        let text =
+            "a directory that is open to more users has this name now, and only its owner can close it";
+        Err(FsError::new(ErrorCode::ErrorExists, text))
     }
 
     /// A user who may rename a directory could otherwise make root hand it over, or fill it with another
     /// user's files.
     pub(super) fn check_owner(self, source: &Attr, live: &Attr) -> FsResult<()> {
         let is_callers_own = live.uid == self.cred.uid && !self.cred.is_root();
-        if source.uid == live.uid || super::diff::is_same_inode(source, live) || is_callers_own {
+        if source.uid == live.uid || is_same_inode(source, live) || is_callers_own {
             return Ok(());
         }
         Err(FsError::new(
@@ -118,7 +122,13 @@ impl History<'_> {
 
     /// Clones anything but a directory. A file gets its name only when it is complete. `replaces`: the name
     /// exists.
-    pub(super) async fn clone_to(self, source: &Attr, target: &Target, replaces: bool) -> FsResult<InodeNo> {
+    pub(super) async fn clone_to(
+        self,
+        model: &Model,
+        target: &Target,
+        replaces: bool,
+    ) -> FsResult<(InodeNo, Option<Shortcoming>)> {
+        let source = &model.attr;
         let client = self.client;
         let cred = self.cred;
         if source.kind() != Kind::File {
@@ -135,7 +145,7 @@ impl History<'_> {
             let new = client
                 .create(cred, v1::Create { target: link, rdev: source.rdev, ..target.create(source.kind()) })
                 .await?;
-            return self.clone_attrs(source, &new.attr).await.map(|()| InodeNo(new.attr.ino));
+            return Ok((InodeNo(new.attr.ino), self.apply(model, &new.attr).await?));
         }
 
         // Before the clone, which counts in the quota even without a name.
@@ -145,12 +155,14 @@ impl History<'_> {
             client.create_open(cred, anonymous, OpenFlags { write: true, ..OpenFlags::default() }).await?;
         let fill = async {
             self.clone_data(source, &file).await?;
-            self.clone_attrs(source, &new.attr).await?;
-            self.link_within(file.ino, target, space).await
+            let shortcoming = self.apply(model, &new.attr).await?;
+            self.link_within(file.ino, target, space).await?;
+            FsResult::Ok((file.ino, shortcoming))
         };
 
         let filled = fill.await;
-        filled.and(client.release(file).await).map(|()| InodeNo(new.attr.ino))
+        let released = client.release(file).await;
+        filled.and_then(|clone| released.map(|()| clone))
     }
 
     pub(super) async fn link_to(self, ino: InodeNo, target: &Target, replaces: bool) -> FsResult<()> {
@@ -205,12 +217,42 @@ impl History<'_> {
         Ok(is_within_quota && new.size <= space.free_bytes.saturating_add(old.size))
     }
 
-    /// Copies the owner, xattrs, mode, policies and times. Inode flags are left out: they would block the
-    /// rest of the restore.
+    /// Adds the inode flags of `source`. Call it last: some forbid further changes.
+    pub(super) async fn clone_flags(self, source: &Attr, ino: InodeNo) -> FsResult<Option<Shortcoming>> {
+        let mut wanted = source.flags & !FLAG_PINNED;
+        // The flag of an Object Lock would never end without the lock.
+        if wanted & FLAG_IMMUTABLE != 0 && self.is_locked(source).await? {
+            wanted &= !FLAG_IMMUTABLE;
+        }
+        if wanted == 0 {
+            return Ok(None);
+        }
+
+        let present = self.client.getattr(ino).await?.flags;
+        let chattr = SetAttr { ino: ino.get(), flags: Some(present | wanted), ..SetAttr::default() };
+        let is_set = wanted & !present == 0 || if_permitted(self.client.setattr(self.cred, chattr).await)?;
+        Ok((!is_set).then_some(Shortcoming::Flags))
+    }
+
+    async fn is_locked(self, attr: &Attr) -> FsResult<bool> {
+        match self.client.getxattr(self.cred, InodeNo(attr.ino), object_lock::XATTR).await {
+            Ok(text) => Ok(ObjectLock::parse(&text) != ObjectLock::default()),
+            Err(error) if error.code == ErrorCode::ErrorNoData => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Copies the owner, xattrs, mode, policies and times, but no inode flags.
     ///
     /// # Errors
     /// The session's. What the user may not set is skipped.
     pub async fn clone_attrs(self, source: &Attr, live: &Attr) -> FsResult<()> {
+        self.apply(&self.model(source).await?, live).await.map(drop)
+    }
+
+    /// As [`History::clone_attrs`]. Returns the first attribute that it has skipped.
+    pub(super) async fn apply(self, model: &Model, live: &Attr) -> FsResult<Option<Shortcoming>> {
+        let Model { attr: source, xattrs: wanted } = model;
         let client = self.client;
         let cred = self.cred;
         let ino = InodeNo(live.ino);
@@ -221,16 +263,16 @@ impl History<'_> {
 
         let has_group = has_owner
             || if_permitted(client.setattr(cred, SetAttr { gid: Some(source.gid), ..unchanged }).await)?;
-        let wanted = self.xattrs(source).await?;
+        let mut has_xattrs = true;
         let present = self.xattrs(live).await?;
         for name in present.keys().filter(|name| !wanted.contains_key(*name)) {
-            if_permitted(client.removexattr(cred, ino, name).await)?;
+            has_xattrs &= if_permitted(client.removexattr(cred, ino, name).await)?;
         }
 
         // In reverse order, `user.` comes before the ACL, which may take away the permission to set it.
         for (name, value) in wanted.iter().rev() {
             if present.get(name) != Some(value) {
-                if_permitted(client.setxattr(cred, ino, name, value, false, false).await)?;
+                has_xattrs &= if_permitted(client.setxattr(cred, ino, name, value, false, false).await)?;
             }
         }
 
@@ -255,13 +297,20 @@ impl History<'_> {
             SetAttr { chunk_size, ..unchanged },
             SetAttr { erasure: form.erasure, ..unchanged },
             SetAttr { tier: form.tier, ..unchanged },
-            rest,
         ];
         for change in changes {
             if change != unchanged {
                 if_permitted(client.setattr(cred, change).await)?;
             }
         }
-        Ok(())
+        let has_mode = if_permitted(client.setattr(cred, rest).await)? || source.mode == live.mode;
+
+        let results = [
+            (has_owner || source.uid == live.uid, Shortcoming::Owner),
+            (has_group || source.gid == live.gid, Shortcoming::Group),
+            (has_xattrs, Shortcoming::Xattrs),
+            (has_mode, Shortcoming::Mode),
+        ];
+        Ok(results.into_iter().find(|(is_restored, _)| !is_restored).map(|(_, shortcoming)| shortcoming))
     }
 }

@@ -117,7 +117,10 @@ impl History<'_> {
         if self.xattrs(old).await? != self.xattrs(new).await? {
             return Ok(true);
         }
+        self.data_differs(old, new).await
+    }
 
+    pub(super) async fn data_differs(self, old: &Attr, new: &Attr) -> FsResult<bool> {
         let target_of = |link: &Attr| self.client.readlink(InodeNo(link.ino));
         match old.kind() {
             Kind::File => Ok(self.slices(old).await? != self.slices(new).await?),

@@ -6,24 +6,30 @@
 
 mod changes;
 mod clone;
-mod completeness;
 mod diff;
-mod last_removal;
+mod displaced;
+mod exposure;
+mod forecast;
+mod identity_roots;
+mod model;
 mod snapshot;
 mod trash;
-mod trash_listing;
+mod version;
 
 pub use changes::Change;
 pub use diff::Difference;
-pub use snapshot::NewFiles;
-pub use trash::Selection;
-pub use trash_listing::TrashListing;
+pub use forecast::{Excess, Forecast, Loss, NEEDS_FORCE};
+pub use trash::{Selection, TrashListing};
 
 use crate::Client;
 use bytes::Bytes;
+use clone::Shortcoming;
 use dfs_proto::limits::DIR_PAGE_MAX;
+use dfs_proto::posix::acl;
 use dfs_proto::v1::{Attr, Cred, ErrorCode, Kind};
 use dfs_proto::{FsError, FsResult, InodeNo};
+use exposure::Permissions;
+use model::Model;
 use std::collections::BTreeMap;
 
 /// The files that are restored at a time.
@@ -38,6 +44,35 @@ pub struct History<'c> {
     pub cred: &'c Cred,
 }
 
+/// What a restore does with the names that the snapshot lacks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum NewFiles {
+    /// Removes them, so that the tree equals the snapshot.
+    Remove,
+    /// Leaves them in place.
+    #[default]
+    Keep,
+}
+
+/// How a snapshot or a version is restored. The default destroys nothing and opens nothing.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RestoreOptions {
+    /// For a snapshot.
+    pub new_files: NewFiles,
+    /// Restores even if history cannot keep what it removes or replaces.
+    pub force: bool,
+    /// Restores even if more users get access.
+    pub reopen: bool,
+    /// The result does not replace the original: identities that were confined to that do not follow.
+    pub is_copy: bool,
+}
+
+impl From<NewFiles> for RestoreOptions {
+    fn from(new_files: NewFiles) -> Self {
+        Self { new_files, ..Self::default() }
+    }
+}
+
 /// What a restore has done. It continues after a path fails.
 #[derive(Debug, Default)]
 #[non_exhaustive]
@@ -48,8 +83,10 @@ pub struct Restored {
     pub removed: u64,
     /// Trash entries that were left because they were removed earlier than the rest.
     pub older: u64,
-    /// The paths that could not be restored, each with the cause. A directory stands for those of its
-    /// names that the trash lacks.
+    /// How many paths have narrower permissions than they would have with [`RestoreOptions::reopen`].
+    pub kept_closed: u64,
+    /// The paths that could not be restored, or only without some attributes, each with the cause. A
+    /// directory stands for those of its names that the trash lacks.
     pub failures: Vec<(Vec<u8>, FsError)>,
 }
 
@@ -63,6 +100,11 @@ impl Restored {
             }
             result => result.map(Some),
         }
+    }
+
+    /// Records what a restored path lacks.
+    fn note(&mut self, path: &[u8], shortcoming: Option<Shortcoming>) {
+        self.failures.extend(shortcoming.map(|shortcoming| (path.to_vec(), shortcoming.into())));
     }
 }
 
@@ -123,6 +165,26 @@ impl History<'_> {
             Err(error) if error.code == ErrorCode::ErrorNotFound => Ok(None),
             found => found.map(Some),
         }
+    }
+
+    async fn model(self, attr: &Attr) -> FsResult<Model> {
+        Ok(Model { attr: *attr, xattrs: self.xattrs(attr).await? })
+    }
+
+    async fn permissions(self, attr: &Attr) -> FsResult<Permissions> {
+        Ok(Model { attr: *attr, xattrs: self.acls(attr).await? }.permissions())
+    }
+
+    /// The xattrs that are ACLs. Reading them needs no permission.
+    async fn acls(self, attr: &Attr) -> FsResult<BTreeMap<Bytes, Bytes>> {
+        let mut acls = BTreeMap::new();
+        for (name, exists) in [(acl::ACCESS, attr.has_acl), (acl::DEFAULT, attr.has_default_acl)] {
+            if exists {
+                let value = self.client.getxattr(self.cred, InodeNo(attr.ino), name).await?;
+                acls.insert(Bytes::from_static(name), value);
+            }
+        }
+        Ok(acls)
     }
 
     async fn xattrs(self, attr: &Attr) -> FsResult<BTreeMap<Bytes, Bytes>> {

@@ -1,139 +1,346 @@
 //! Restoring from a snapshot: makes a live path equal to the snapshot's, and leaves unchanged files alone.
+//!
+//! 1. Unless it is forced, it finds what it would remove or replace, and refuses if the trash cannot keep that.
+//! 2. It restores the names, top-down. What was closed since the snapshot stays closed.
+//! 3. It gives the directories their attributes, bottom-up.
+//! 4. It sets the inode flags, which would have blocked the other steps.
 
-use super::diff::is_same_inode;
-use super::{History, PARALLEL, Restored, Target, is_dir};
+use super::clone::Shortcoming;
+use super::diff::{attrs_differ, is_same_inode};
+use super::exposure::SEARCH;
+use super::identity_roots::{IdentityRoots, Origin};
+use super::model::Model;
+use super::{History, NewFiles, PARALLEL, RestoreOptions, Restored, Target, is_dir};
+use bytes::Bytes;
 use dfs_proto::tree::{S3_ARCHIVE, S3_SETTINGS};
 use dfs_proto::v1::{Attr, ErrorCode};
-use dfs_proto::{FsResult, InodeNo};
+use dfs_proto::{FsError, FsResult, InodeNo};
 use futures::StreamExt;
 use std::collections::BTreeMap;
 
-/// What a restore does with the names that the snapshot lacks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NewFiles {
-    /// Removes them, so that the tree equals the snapshot.
-    Remove,
-    /// Leaves them in place.
-    Keep,
+/// One name: what the snapshot has there, and what is there now.
+pub(super) struct Pair {
+    pub target: Target,
+    pub source: Attr,
+    pub live: Option<Attr>,
 }
 
-/// One name: what the snapshot has there, and what is there now.
-struct Pair {
-    target: Target,
-    source: Attr,
-    live: Option<Attr>,
+/// The names of a directory in the snapshot, and the live ones that the restore removes.
+pub(super) struct Comparison {
+    pub pairs: Vec<Pair>,
+    pub surplus: Vec<(Target, Attr)>,
+}
+
+/// What a restore makes of a file.
+pub(super) struct Plan {
+    model: Model,
+    /// The model has narrower permissions than the snapshot.
+    is_narrowed: bool,
+    /// The live file equals the model.
+    pub is_current: bool,
+}
+
+/// A live directory that gets its attributes at the end.
+struct Directory {
+    path: Vec<u8>,
+    model: Model,
+    live: Attr,
+    is_created: bool,
 }
 
 struct Restore<'c> {
     history: History<'c>,
-    new_files: NewFiles,
+    options: RestoreOptions,
     outcome: Restored,
     /// The live inode for each file of the snapshot that has several names.
     links: BTreeMap<u64, InodeNo>,
+    /// Top-down.
+    directories: Vec<Directory>,
+    /// The sources that have inode flags, each with its path and its live inode.
+    flagged: Vec<(Vec<u8>, Attr, InodeNo)>,
+    roots: IdentityRoots<'c>,
 }
 
 impl History<'_> {
-    async fn is_restored(self, source: &Attr, live: Option<Attr>) -> bool {
-        let Some(live) = live.filter(|live| source.nlink > 1 || live.nlink == 1) else { return false };
-        matches!(self.differs(source, &live).await, Ok(false))
-    }
-
-    /// Steps from a live directory to a name in it, without following symlinks. Recreates the directory after
-    /// `source` if it is gone.
-    ///
-    /// # Errors
-    /// `ErrorNotDir`, `ErrorAccess`, and the session's.
-    pub async fn descend(
-        self,
-        source: &Attr,
-        at: &Target,
-        live: Option<Attr>,
-        name: bytes::Bytes,
-    ) -> FsResult<(Target, Option<Attr>)> {
-        let dir = match live {
-            Some(dir) => self.check_owner(source, &dir).map(|()| dir)?,
-            None => self.prepare_directory(source, at, None).await?,
-        };
-        if live.is_none() {
-            self.clone_attrs(source, &dir).await?;
-        }
-        let target = Target::below(InodeNo(dir.ino), &at.path, name);
-        self.find(&target).await.map(|found| (target, found))
-    }
-
     /// Restores `source`, a file or directory in a snapshot. `live`: what `target` is now.
     ///
     /// # Errors
-    /// The session's. The outcome lists the paths that failed.
+    /// [`NEEDS_FORCE`](super::NEEDS_FORCE), and the session's. The outcome lists the paths that failed.
     pub async fn restore_snapshot(
         self,
         source: Attr,
         target: Target,
         live: Option<Attr>,
-        new_files: NewFiles,
+        options: impl Into<RestoreOptions>,
     ) -> FsResult<Restored> {
-        let mut restore =
-            Restore { history: self, new_files, outcome: Restored::default(), links: BTreeMap::new() };
-        let mut pending = vec![Pair { target, source, live }];
-        let mut directories = Vec::new();
-        while let Some(pair) = pending.pop() {
-            let result = restore.restore(&pair, &mut pending).await;
-            if let Some(live) = restore.outcome.record(&pair.target.path, result)?.flatten() {
-                directories.push((pair, live));
-            }
+        self.restore_snapshot_path(source, &[], target, live, options.into()).await
+    }
+
+    /// The same for only one path below `source`. `path` has its names, each with its inode in the snapshot.
+    /// Missing directories are recreated, and symlinks are not followed.
+    ///
+    /// # Errors
+    /// As [`History::restore_snapshot`], and those of the directories on the path.
+    pub async fn restore_snapshot_path(
+        self,
+        source: Attr,
+        path: &[(Bytes, Attr)],
+        target: Target,
+        live: Option<Attr>,
+        options: RestoreOptions,
+    ) -> FsResult<Restored> {
+        let mut restore = Restore {
+            history: self,
+            options,
+            outcome: Restored::default(),
+            links: BTreeMap::new(),
+            directories: Vec::new(),
+            flagged: Vec::new(),
+            roots: IdentityRoots::new(self),
+        };
+
+        let mut top = Pair { target, source, live };
+        for (name, source) in path {
+            let dir = restore.pass(&top).await?;
+            let target = Target::below(InodeNo(dir.ino), &top.target.path, name.clone());
+            top = Pair { live: self.find(&target).await?, target, source: *source };
         }
 
-        // Last and bottom-up, because a directory's mode may forbid changes, and each change sets its times.
-        for (pair, live) in directories.iter().rev() {
-            restore.outcome.record(&pair.target.path, self.clone_attrs(&pair.source, live).await)?;
+        if !options.force {
+            self.refuse_losses(&top, options).await?;
         }
+
+        let mut pending = vec![top];
+        while let Some(pair) = pending.pop() {
+            let result = restore.restore(&pair, &mut pending).await;
+            restore.outcome.record(&pair.target.path, result)?;
+        }
+
+        restore.finish().await?;
         self.client.sync().await.map(|()| restore.outcome)
+    }
+
+    /// The attributes to restore, and whether they are narrower than the snapshot's.
+    async fn choose_model(self, pair: &Pair, options: RestoreOptions) -> FsResult<(Model, bool)> {
+        let model = self.model(&pair.source).await?;
+        let Some(live) = pair.live.filter(|_| !options.reopen) else { return Ok((model, false)) };
+
+        // Its other xattrs may be closed to the user.
+        let present = Model { attr: live, xattrs: self.acls(&live).await? };
+        Ok(match model.kept_closed(&present) {
+            Some(closed) => (closed, true),
+            None => (model, false),
+        })
+    }
+
+    /// None: it is as in the snapshot.
+    pub(super) async fn plan(self, pair: &Pair, options: RestoreOptions) -> FsResult<Option<Plan>> {
+        let source = &pair.source;
+        let comparable = pair.live.filter(|live| source.nlink > 1 || live.nlink == 1);
+        if let Some(live) = &comparable
+            && matches!(self.differs(source, live).await, Ok(false))
+        {
+            return Ok(None);
+        }
+
+        let (model, is_narrowed) = self.choose_model(pair, options).await?;
+        let mut is_current = false;
+        if let Some(live) = &comparable
+            && is_narrowed
+            && !attrs_differ(&model.attr, live)
+        {
+            is_current = self.xattrs(live).await.is_ok_and(|xattrs| xattrs == model.xattrs)
+                && matches!(self.data_differs(source, live).await, Ok(false));
+        }
+        Ok(Some(Plan { model, is_narrowed, is_current }))
+    }
+
+    pub(super) async fn compare(
+        self,
+        source: &Attr,
+        dir: &Attr,
+        path: &[u8],
+        new_files: NewFiles,
+    ) -> FsResult<Comparison> {
+        let mut wanted = self.entries(source).await?;
+        let mut present = self.entries(dir).await?;
+        let below = |name| Target::below(InodeNo(dir.ino), path, name);
+
+        // A bucket keeps its settings, such as a block of public access, and the versions that it has gained.
+        if present.remove(S3_SETTINGS).is_some() {
+            wanted.remove(S3_SETTINGS);
+        }
+        let is_in_archive = path.split(|byte| *byte == b'/').any(|name| name == S3_ARCHIVE);
+
+        let mut pairs = Vec::new();
+        for (name, source) in wanted {
+            pairs.push(Pair { live: present.remove(&name), target: below(name), source });
+        }
+
+        present.remove(S3_ARCHIVE);
+        if new_files == NewFiles::Keep || is_in_archive {
+            present.clear();
+        }
+        Ok(Comparison {
+            pairs,
+            surplus: present.into_iter().map(|(name, attr)| (below(name), attr)).collect(),
+        })
+    }
+
+    async fn restore_file(self, pair: &Pair, options: RestoreOptions) -> FsResult<RestoredFile> {
+        let plan = self.plan(pair, options).await?;
+        let is_narrowed = plan.as_ref().is_some_and(|plan| plan.is_narrowed);
+        let Some(plan) = plan.filter(|plan| !plan.is_current) else {
+            let ino = InodeNo(pair.live.unwrap_or_default().ino);
+            return Ok(RestoredFile { ino, is_changed: false, is_narrowed, shortcoming: None });
+        };
+
+        let (ino, shortcoming) = self.clone_to(&plan.model, &pair.target, pair.live.is_some()).await?;
+        Ok(RestoredFile { ino, is_changed: true, is_narrowed, shortcoming })
+    }
+
+    /// Restores a further name of a file that is restored already.
+    async fn restore_link(
+        self,
+        pair: &Pair,
+        ino: InodeNo,
+        options: RestoreOptions,
+    ) -> FsResult<RestoredFile> {
+        let mut file = RestoredFile { ino, is_changed: false, is_narrowed: false, shortcoming: None };
+        if pair.live.is_some_and(|live| live.ino == ino.get()) {
+            return Ok(file);
+        }
+
+        // The file that has this name now may be more closed than the one that had the first.
+        let restored = self.client.getattr(ino).await?;
+        let further = Pair { target: pair.target.clone(), source: restored, live: pair.live };
+        if let (model, true) = self.choose_model(&further, options).await? {
+            file.shortcoming = self.apply(&model, &restored).await?;
+            file.is_narrowed = true;
+        }
+
+        self.link_to(ino, &pair.target, pair.live.is_some()).await?;
+        Ok(RestoredFile { is_changed: true, ..file })
     }
 }
 
+struct RestoredFile {
+    ino: InodeNo,
+    is_changed: bool,
+    is_narrowed: bool,
+    shortcoming: Option<Shortcoming>,
+}
+
 impl Restore<'_> {
-    /// Restores one name. Returns the live directory if it is one.
-    async fn restore(&mut self, pair: &Pair, pending: &mut Vec<Pair>) -> FsResult<Option<Attr>> {
+    /// Goes through a directory above the restored path. One that exists stays as it is.
+    async fn pass(&mut self, pair: &Pair) -> FsResult<Attr> {
+        let history = self.history;
+        let Pair { target, source, live } = pair;
+        let Some(live) = live else { return self.open_directory(pair).await };
+        if !is_dir(live) {
+            return Err(ErrorCode::ErrorNotDir.into());
+        }
+        if is_same_inode(source, live) {
+            return Ok(*live);
+        }
+
+        history.check_owner(source, live)?;
+        let former = history.permissions(source).await?;
+        if !self.options.reopen
+            && history.permissions(live).await?.mode_within(&former, &[SEARCH]) != live.mode
+        {
+            let text = "a directory that more users can enter has taken its name: \
+                        close or rename that, or restore to another path";
+            return Err(
+                FsError::new(ErrorCode::ErrorExists, text).during(String::from_utf8_lossy(&target.path))
+            );
+        }
+
+        self.pass_on_identities(pair, live, Origin::Found).await?;
+        Ok(*live)
+    }
+
+    async fn pass_on_identities(&mut self, pair: &Pair, live: &Attr, origin: Origin) -> FsResult<()> {
+        if self.options.is_copy || is_same_inode(&pair.source, live) {
+            return Ok(());
+        }
+        self.roots.pass_on(&pair.source, live, origin, &pair.target.path, &mut self.outcome).await
+    }
+
+    /// Makes a directory ready for its entries, and creates it if it is missing.
+    async fn open_directory(&mut self, pair: &Pair) -> FsResult<Attr> {
+        let history = self.history;
+        let Pair { target, source, live } = pair;
+        let (model, is_narrowed) = history.choose_model(pair, self.options).await?;
+
+        let dir = if let Some(live) = live {
+            history.check_owner(source, live)?;
+            self.pass_on_identities(pair, live, Origin::Found).await?;
+            history.close_directory(&model, live).await?;
+            *live
+        } else {
+            let new = history.create_directory(target, Some(&model.attr)).await?;
+            self.pass_on_identities(pair, &new, Origin::Created).await?;
+            new
+        };
+
+        // Another directory that keeps its files also keeps its attributes.
+        let is_foreign = live.is_some_and(|live| !is_same_inode(source, &live));
+        if !is_foreign || self.options.new_files == NewFiles::Remove {
+            self.note_flags(pair, InodeNo(dir.ino));
+            let path = target.path.clone();
+            self.directories.push(Directory { path, model, live: dir, is_created: live.is_none() });
+        }
+        self.outcome.kept_closed += u64::from(is_narrowed);
+        Ok(dir)
+    }
+
+    /// Restores one name, and queues what is below it.
+    async fn restore(&mut self, pair: &Pair, pending: &mut Vec<Pair>) -> FsResult<()> {
         let history = self.history;
         let Pair { target, source, .. } = pair;
         let mut live = pair.live;
         if let Some(other_kind) = live.take_if(|live| is_dir(live) != is_dir(source)) {
-            if self.new_files == NewFiles::Keep && is_dir(&other_kind) {
+            if self.options.new_files == NewFiles::Keep && is_dir(&other_kind) {
                 return Err(ErrorCode::ErrorIsDir.into());
             }
             self.remove(target.clone(), other_kind).await?;
         }
+        let pair = &Pair { target: target.clone(), source: *source, live };
 
         // A block of public access has taken grants from the bucket, and its settings depend on its owner.
         if let Some(bucket) = live.filter(|live| is_dir(live) && is_same_inode(source, live))
             && history.client.lookup(history.cred, InodeNo(bucket.ino), S3_SETTINGS).await.is_ok()
         {
-            return self.restore_entries(source, &bucket, &target.path, pending).await.map(|()| None);
+            return self.restore_entries(source, &bucket, &target.path, pending).await;
         }
 
         if is_dir(source) {
+            let dir = self.open_directory(pair).await?;
             self.outcome.restored += u64::from(live.is_none());
-            let dir = history.prepare_directory(source, target, live).await?;
-            // Another directory that keeps its files also keeps the mode that protects them.
-            let is_foreign =
-                self.new_files == NewFiles::Keep && live.is_some_and(|live| !is_same_inode(source, &live));
-            self.restore_entries(source, &dir, &target.path, pending).await?;
-            return Ok((!is_foreign).then_some(dir));
+            return self.restore_entries(source, &dir, &target.path, pending).await;
         }
 
-        let is_restored = history.is_restored(source, live).await;
-        let kept = live.filter(|live| {
-            is_restored && self.links.get(&source.ino).is_none_or(|first| first.get() == live.ino)
-        });
-        let ino = match (kept, self.links.get(&source.ino)) {
-            (Some(live), _) => InodeNo(live.ino),
-            (None, Some(ino)) => history.link_to(*ino, target, live.is_some()).await.map(|()| *ino)?,
-            (None, None) => history.clone_to(source, target, live.is_some()).await?,
+        let file = match self.links.get(&source.ino) {
+            Some(ino) => history.restore_link(pair, *ino, self.options).await?,
+            None => history.restore_file(pair, self.options).await?,
         };
+        self.links.insert(source.ino, file.ino);
+        self.note_file(pair, &file);
+        Ok(())
+    }
 
-        self.outcome.restored += u64::from(kept.is_none());
-        self.links.insert(source.ino, ino);
-        Ok(None)
+    fn note_file(&mut self, pair: &Pair, file: &RestoredFile) {
+        self.outcome.restored += u64::from(file.is_changed);
+        self.outcome.kept_closed += u64::from(file.is_narrowed);
+        self.outcome.note(&pair.target.path, file.shortcoming);
+        self.note_flags(pair, file.ino);
+    }
+
+    fn note_flags(&mut self, pair: &Pair, ino: InodeNo) {
+        if pair.source.flags != 0 {
+            self.flagged.push((pair.target.path.clone(), pair.source, ino));
+        }
     }
 
     /// Restores a directory's plain files in parallel, and queues the rest.
@@ -144,46 +351,26 @@ impl Restore<'_> {
         path: &[u8],
         pending: &mut Vec<Pair>,
     ) -> FsResult<()> {
-        let history = self.history;
-        let mut files = Vec::new();
-        let mut wanted = history.entries(source).await?;
-        let mut present = history.entries(dir).await?;
+        let Self { history, options, .. } = *self;
+        let Comparison { pairs, surplus } = history.compare(source, dir, path, options.new_files).await?;
 
-        // A bucket keeps its settings, such as a block of public access, and the versions that it has gained.
-        if present.remove(S3_SETTINGS).is_some() {
-            wanted.remove(S3_SETTINGS);
-        }
-        let is_in_archive = path.split(|byte| *byte == b'/').any(|name| name == S3_ARCHIVE);
-
-        for (name, source) in wanted {
-            let pair = Pair {
-                live: present.remove(&name),
-                target: Target::below(InodeNo(dir.ino), path, name),
-                source,
-            };
-            let needs_order = is_dir(&source) || source.nlink > 1 || pair.live.as_ref().is_some_and(is_dir);
-            if needs_order {
-                pending.push(pair);
-            } else if !history.is_restored(&source, pair.live).await {
-                files.push(pair);
-            }
-        }
-
-        if self.new_files == NewFiles::Remove && !is_in_archive {
-            present.remove(S3_ARCHIVE);
-            for (name, attr) in present {
-                let target = Target::below(InodeNo(dir.ino), path, name);
-                let removed = self.remove(target.clone(), attr).await;
-                self.outcome.record(&target.path, removed)?;
-            }
-        }
-
-        let clone = |pair: Pair| async move {
-            (history.clone_to(&pair.source, &pair.target, pair.live.is_some()).await, pair.target.path)
+        let needs_order = |pair: &Pair| {
+            is_dir(&pair.source) || pair.source.nlink > 1 || pair.live.as_ref().is_some_and(is_dir)
         };
-        let mut results = futures::stream::iter(files).map(clone).buffer_unordered(PARALLEL);
-        while let Some((result, path)) = results.next().await {
-            self.outcome.restored += u64::from(self.outcome.record(&path, result)?.is_some());
+        let (ordered, files): (Vec<_>, Vec<_>) = pairs.into_iter().partition(needs_order);
+        pending.extend(ordered);
+
+        for (target, attr) in surplus {
+            let removed = self.remove(target.clone(), attr).await;
+            self.outcome.record(&target.path, removed)?;
+        }
+
+        let restore = |pair: Pair| async move { (history.restore_file(&pair, options).await, pair) };
+        let mut results = futures::stream::iter(files).map(restore).buffer_unordered(PARALLEL);
+        while let Some((result, pair)) = results.next().await {
+            if let Some(file) = self.outcome.record(&pair.target.path, result)? {
+                self.note_file(&pair, &file);
+            }
         }
         Ok(())
     }
@@ -207,6 +394,34 @@ impl Restore<'_> {
         for target in directories.iter().rev() {
             client.rmdir(cred, target.dir, &target.name).await?;
             self.outcome.removed += 1;
+        }
+        Ok(())
+    }
+
+    async fn finish(&mut self) -> FsResult<()> {
+        let history = self.history;
+        let outcome = &mut self.outcome;
+
+        // A directory that was renamed since the snapshot may have been removed after its copy was created.
+        if outcome.removed > 0 && !self.options.is_copy {
+            let mut roots = IdentityRoots::new(history);
+            for dir in self.directories.iter().filter(|dir| dir.is_created) {
+                if !outcome.failures.iter().any(|(path, _)| *path == dir.path) {
+                    roots.pass_on(&dir.model.attr, &dir.live, Origin::Filled, &dir.path, outcome).await?;
+                }
+            }
+        }
+
+        // A directory's mode may forbid changes, and each change sets its times.
+        for dir in self.directories.iter().rev() {
+            let applied = history.apply(&dir.model, &dir.live).await;
+            let shortcoming = outcome.record(&dir.path, applied)?;
+            outcome.note(&dir.path, shortcoming.flatten());
+        }
+
+        for (path, source, ino) in &self.flagged {
+            let shortcoming = outcome.record(path, history.clone_flags(source, *ino).await)?;
+            outcome.note(path, shortcoming.flatten());
         }
         Ok(())
     }

@@ -120,7 +120,7 @@ def test_a_lock_shows_its_end_and_months_are_not_taken_for_minutes(cluster):
 
     shown = on_a_terminal(cluster, "dfs snapshot create / a --lock-until 1months")
     assert cluster.json("snapshot", "ls", "/")[0]["locked_until"][:19] in shown
-    assert "warning: M means months" in cluster.dfs("snapshot", "lock", "/", "a", "--until", "2M").stderr
+    cluster.refused(2, "M means months", "snapshot", "lock", "/", "a", "--until", "2M")
 
 
 def test_admin_commands_wait_for_a_leader_but_not_beyond_their_timeout(sandbox):

@@ -455,3 +455,15 @@ def test_everything_survives_a_failover_and_a_restore(cluster, a, b):
     cluster.dfs("snapshot", "create", "/", "restored")
     assert cluster.dfs("cat", "/.snapshots/restored/work/newest").stdout == "stays"
     cluster.fsck(30)
+
+
+def test_below_level_8_a_restore_says_that_an_identity_stays_locked_out(sandbox):
+    settings = {"replicas": 1, "authentication": "optional", "initial_level": 7}
+    cluster = Cluster(sandbox, chunkds=1, settings=settings).up()
+    cluster.dfs("mkdir", "/home")
+    cluster.dfs("put", "-", "/home/file", input="kept")
+    cluster.as_admin("access", "create", "ann", "--path", "/home", "--out", cluster.home / "ann.credential")
+
+    cluster.dfs("rm", "-r", "/home")
+    cluster.refused(1, "identities stay locked out", "trash", "restore", "/home")
+    assert cluster.dfs("cat", "/home/file").stdout == "kept"

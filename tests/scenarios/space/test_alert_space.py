@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from harness.basics import MIB, run
+from harness.basics import MIB
 from harness.calls import write_synced
 from harness.clocks import FakeClockCluster
 
@@ -78,9 +78,9 @@ def test_protected_trash_beyond_the_allowance_stays_and_no_more_is_protected(sta
     assert "use up the history allowance" in cluster.dfs("status").stdout
     assert protected(cluster) == ["/tenant/first"]
 
-    on_a_terminal = ("script", "-qec", f"{cluster.programs}/dfs alerts clear 1", "/dev/null")
-    assert "confirm with --force" in run(*on_a_terminal, env=cluster.environment, check=False).stdout
-    assert "deleted for good" in cluster.dfs("alerts", "clear", 1).stderr
+    cluster.refused(1, "confirm with --force", "alerts", "clear", 1)
+    assert protected(cluster) == ["/tenant/first"]
+    cluster.dfs("alerts", "clear", 1, "--force")
 
 
 def test_the_first_protection_needs_no_room_in_the_allowance(start):

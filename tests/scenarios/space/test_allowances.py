@@ -70,13 +70,13 @@ def test_a_restore_needs_force_if_the_allowance_cannot_keep_the_newer_files(star
 
     assert "allowance" not in restore()
     cluster.wait_for("it is in the trash", lambda: cluster.json("df")["trash_bytes"])
-    assert "allowance has room for 1.0M" in restore()
-
     cluster.put("/tenant/work/new", 2)
+    cluster.refused(1, "1 MiB of 2 MiB, so older trash", "snapshot", "restore", "/tenant/work", "empty")
+
     cluster.put("/tenant/work/empty", 0)
     for size, rows in (("1GiB", 1), ("1MiB", 1000)):
         cluster.dfs("quota", "set", "/tenant", "--history", size, "--history-rows", rows)
-        cluster.refused(1, "newer files would be deleted", "snapshot", "restore", "/tenant/work", "empty")
+        cluster.refused(1, "so files would be deleted", "snapshot", "restore", "/tenant/work", "empty")
 
     cluster.dfs("rm", "/tenant/work/new")
     assert "allowance" not in restore("--force")

@@ -1,7 +1,8 @@
 //! Paged listings of the trash.
 
-use super::History;
+use super::last_removal::Removed;
 use crate::Client;
+use crate::history::History;
 use bytes::Bytes;
 use dfs_proto::v1::tree_query::Topic;
 use dfs_proto::v1::{self, Cred, TrashEntry, TrashItem, answer};
@@ -68,7 +69,13 @@ impl TrashListing {
         Ok(self.read_items(limit).await?.into_iter().filter_map(|item| item.entry).collect())
     }
 
-    pub(super) async fn read_items(&mut self, limit: usize) -> FsResult<Vec<TrashItem>> {
+    /// All entries, with what a restore needs.
+    pub(super) async fn read_removed(mut self) -> FsResult<Vec<Removed>> {
+        self.options.for_restore = true;
+        Ok(self.read_items(usize::MAX).await?.into_iter().map(Removed::from).collect())
+    }
+
+    async fn read_items(&mut self, limit: usize) -> FsResult<Vec<TrashItem>> {
         while self.fetched.len() < limit
             && let Some(cursor) = self.cursor.clone()
         {

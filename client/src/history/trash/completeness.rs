@@ -1,10 +1,11 @@
 //! Whether a selection of trash entries is all that was there: it may lack an interrupted first run of its
 //! removal, and names that have left the trash or are another user's.
 
-use super::is_dir;
 use super::last_removal::{GAP_MS, Removed, millis};
-use super::trash_listing::{ancestors_of, parent_path};
+use super::listing::{ancestors_of, parent_path};
+use crate::history::is_dir;
 use dfs_proto::tree::is_within;
+use dfs_proto::v1::removal::Cause;
 use dfs_proto::v1::{Attr, RemovalTally};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -136,10 +137,29 @@ pub(super) fn shortfalls<'e>(
     shortfalls
 }
 
+/// Whether an entry that belongs with the selection, which has the oldest first, has expired or given way. A
+/// removal that followed a listing is known by its mark. Of a series, only the times can tell.
+pub(super) fn has_lost_entries(selected: &[&Removed], top: &[u8]) -> bool {
+    let Some(first) = selected.first() else { return false };
+    if first.path == top && !first.is_dir() {
+        return false;
+    }
+
+    let removals: BTreeSet<_> = selected.iter().map(|entry| entry.removal).filter(|id| *id != 0).collect();
+    let is_series = selected.iter().all(|entry| entry.cause != Cause::Listed);
+    let is_replaced = first.cause == Cause::Replaced;
+
+    let mut losses =
+        selected.iter().flat_map(|entry| &entry.losses).filter(|loss| loss.is_replaced == is_replaced);
+    losses.any(|loss| {
+        removals.contains(&loss.removal) || (is_series && loss.deleted_ms + GAP_MS >= first.deleted_ms)
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dfs_proto::v1::{Kind, Timestamp, TrashKey};
+    use dfs_proto::v1::{Kind, Timestamp, TrashKey, TrashLoss};
 
     /// Entries of `rm -r`, each with its removal, one a millisecond. A directory's path ends in a slash.
     fn trash(names: &[(&'static str, u64)]) -> Vec<Removed> {
@@ -181,6 +201,20 @@ mod tests {
         let mut entries = trash(&[("/d/a", 1), ("/d/", 9)]);
         entries[1].deleted_ms += RERUN_MS;
         assert_eq!(joined(&entries), (1, true));
+    }
+
+    #[test]
+    fn a_series_misses_what_was_removed_just_before_it_and_a_marked_removal_its_own() {
+        let has_lost = |cause, deleted_ms, removal| {
+            let losses = vec![TrashLoss { deleted_ms, removal, is_replaced: false }];
+            let entry = Removed { cause, losses, deleted_ms: 2 * GAP_MS, ..trash(&[("/d/a", 9)]).remove(0) };
+            has_lost_entries(&[&entry], b"/d")
+        };
+
+        assert!(has_lost(Cause::Named, GAP_MS, 1));
+        assert!(!has_lost(Cause::Named, GAP_MS - 1, 1));
+        assert!(has_lost(Cause::Listed, 0, 9));
+        assert!(!has_lost(Cause::Listed, 2 * GAP_MS, 1));
     }
 
     #[test]

@@ -1,17 +1,27 @@
 //! Restoring from the trash: rebuilds removed paths, overwrites nothing, and purges the entries that it has
 //! restored.
 
-use super::clone::if_permitted;
-use super::last_removal::{self, Removed};
-use super::trash_listing::{TrashListing, ancestors_of, parent_path};
-use super::{History, PARALLEL, Restored, Target, completeness, is_dir};
+mod completeness;
+mod directories;
+mod last_removal;
+mod listing;
+
+pub use listing::TrashListing;
+
+use super::clone::Shortcoming;
+use super::{History, PARALLEL, Restored, Target};
 use bytes::Bytes;
 use dfs_proto::tree::PURGE_MAX;
 use dfs_proto::v1::removal::Cause;
-use dfs_proto::v1::{Attr, ErrorCode, Kind, TrashEntry, TrashKey, TrashKeys, tree_change};
+use dfs_proto::v1::{Attr, ErrorCode, TrashEntry, TrashKey, TrashKeys, tree_change};
 use dfs_proto::{FsError, FsResult, InodeNo};
+use directories::{Directories, depth_of};
 use futures::StreamExt;
+use last_removal::Removed;
+use listing::{ancestors_of, parent_path};
 use std::collections::{BTreeMap, BTreeSet};
+
+const LOST_ENTRIES: &str = "files that were removed with these have left the trash";
 
 /// Which entries at and below a path to restore. Of several with one path, the newest counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,10 +50,6 @@ fn newest_by_path(entries: Vec<&Removed>) -> BTreeMap<Bytes, Removed> {
     newest
 }
 
-async fn read_all(mut listing: TrashListing) -> FsResult<Vec<Removed>> {
-    Ok(listing.read_items(usize::MAX).await?.into_iter().map(Removed::from).collect())
-}
-
 /// Where an entry at or below `path` is restored.
 fn destination(entry: &[u8], path: &[u8], to: &[u8]) -> Vec<u8> {
     [to, entry.get(path.len()..).unwrap_or_default()].concat()
@@ -65,93 +71,6 @@ fn foreign_directories<'e>(entries: &'e [Removed], top: &[u8]) -> BTreeSet<&'e [
         foreign.remove(&own.path[..]);
     }
     foreign
-}
-
-/// The directories of a restore.
-struct Directories<'c> {
-    history: History<'c>,
-    known: BTreeMap<Vec<u8>, InodeNo>,
-    /// Those that it has created, top-down.
-    created: Vec<(Vec<u8>, Attr)>,
-    /// Those that it must not create.
-    foreign: BTreeSet<&'c [u8]>,
-}
-
-impl Directories<'_> {
-    /// Creates the missing directories of a path. Symlinks are not followed.
-    async fn ensure(&mut self, path: &[u8], sources: &BTreeMap<Vec<u8>, Removed>) -> FsResult<InodeNo> {
-        let history = self.history;
-        let mut dir = InodeNo::ROOT;
-        let mut walked = b"/".to_vec();
-        for name in path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()) {
-            let target = Target::below(dir, &walked, Bytes::copy_from_slice(name));
-            if !self.known.contains_key(&target.path) {
-                let attr = match history.find(&target).await? {
-                    Some(attr) if is_dir(&attr) => {
-                        if let Some(source) = sources.get(&target.path) {
-                            history.check_owner(&source.attr, &attr)?;
-                        }
-                        attr
-                    }
-                    Some(_) => return Err(ErrorCode::ErrorNotDir.into()),
-                    None => self.create(&target, sources.get(&target.path)).await?,
-                };
-                self.known.insert(target.path.clone(), InodeNo(attr.ino));
-            }
-
-            dir = self.known[&target.path];
-            walked = target.path;
-        }
-
-        Ok(dir)
-    }
-
-    async fn create(&mut self, target: &Target, source: Option<&Removed>) -> FsResult<Attr> {
-        if self.foreign.contains(&target.path[..]) {
-            let cause = "a directory above it is gone and not in your trash: \
-                         have its owner or root restore that first, or restore to another path";
-            return Err(FsError::new(ErrorCode::ErrorNotFound, cause));
-        }
-
-        let History { client, cred } = self.history;
-        let new = client.create(cred, target.create(Kind::Dir)).await?.attr;
-        self.created.push((target.path.clone(), new));
-
-        // Before its files inherit the number. `clone_attrs` only raises it.
-        if let Some(source) = source.filter(|source| source.attr.versions < new.versions) {
-            let fewer = tree_change::Op::SetVersions(source.attr.versions);
-            if_permitted(client.change_tree(cred, InodeNo(new.ino), fewer).await)?;
-        }
-        Ok(new)
-    }
-
-    /// Gives the directories their attributes and settings, once they are filled.
-    async fn finish(&self, mut sources: BTreeMap<Vec<u8>, Removed>, outcome: &mut Restored) -> FsResult<()> {
-        let history = self.history;
-
-        // The directories above the path may be in the trash too. Their entries stay for the rest of their
-        // trees.
-        if let Some((top, _)) = self.created.first().filter(|(top, _)| !sources.contains_key(top)) {
-            let entries = read_all(history.list_trash(top).newest_first()).await?;
-            for entry in entries.into_iter().filter(Removed::is_dir) {
-                sources.entry(entry.path.to_vec()).or_insert(entry);
-            }
-        }
-
-        for (path, live) in self.created.iter().rev() {
-            let Some(source) = sources.get(path) else { continue };
-            outcome.record(path, history.clone_attrs(&source.attr, live).await)?;
-        }
-
-        // Last, so that a tree that was over its quota returns whole.
-        for (path, source) in sources.iter().filter(|(_, source)| source.has_settings) {
-            let takes_its_place = source.path == *path || self.created.iter().any(|(new, _)| new == path);
-            if let Some(dir) = self.known.get(path).filter(|_| takes_its_place) {
-                history.client.restore_settings(history.cred, source.key, *dir).await?;
-            }
-        }
-        Ok(())
-    }
 }
 
 impl History<'_> {
@@ -183,7 +102,7 @@ impl History<'_> {
     /// entries stay. It also lists the directories of which the trash has only a part.
     pub async fn restore_trash(self, path: &[u8], to: &[u8], selection: Selection) -> FsResult<Restored> {
         self.await_removals(path).await;
-        let entries = read_all(self.list_trash(path)).await?;
+        let entries = self.list_trash(path).read_removed().await?;
         match selection {
             Selection::Latest => {
                 self.restore_tree(path, to, path, &entries, last_removal::select(&entries, path)).await
@@ -201,7 +120,7 @@ impl History<'_> {
     /// # Errors
     /// As [`History::restore_trash`].
     pub async fn restore_trash_tree(self, path: &[u8], to: &[u8], number: u64) -> FsResult<Restored> {
-        let mut entries = read_all(self.list_trash(path).before(number.saturating_add(1))).await?;
+        let mut entries = self.list_trash(path).before(number.saturating_add(1)).read_removed().await?;
         let top = entries.last().filter(|top| top.key.number == number).cloned();
         entries.retain(|entry| top.as_ref().is_some_and(|top| top.contains(entry)));
 
@@ -215,12 +134,18 @@ impl History<'_> {
     /// As [`History::restore_trash`].
     pub async fn restore_replaced(self, path: &[u8], to: &[u8]) -> FsResult<Restored> {
         self.await_removals(path).await;
-        let entries = read_all(self.list_trash(path)).await?;
+        let entries = self.list_trash(path).read_removed().await?;
         let replaced: Vec<_> =
             entries.iter().filter(|entry| entry.cause == Cause::Replaced).cloned().collect();
 
-        let selected = newest_by_path(last_removal::select(&replaced, path));
-        self.restore_entries(path, to, &entries, selected).await
+        let selected = last_removal::select(&replaced, path);
+        let has_lost = completeness::has_lost_entries(&selected, path);
+
+        let mut outcome = self.restore_entries(path, to, &entries, newest_by_path(selected)).await?;
+        if has_lost {
+            outcome.failures.push(incomplete(to.to_vec(), LOST_ENTRIES));
+        }
+        Ok(outcome)
     }
 
     /// Reads a path as far as it exists, which makes other clients send the removals that they buffer there.
@@ -251,6 +176,7 @@ impl History<'_> {
     ) -> FsResult<Restored> {
         let lacks_first_run = completeness::add_interrupted(entries, &mut selected, top);
         let shortfalls = completeness::shortfalls(entries, &selected, top);
+        let has_lost = completeness::has_lost_entries(&selected, top);
         let is_shared = selected.iter().any(|entry| entry.is_shared);
         let selected = newest_by_path(selected);
 
@@ -266,6 +192,9 @@ impl History<'_> {
             }
         }
 
+        if has_lost && gaps.is_empty() {
+            gaps.push(incomplete(destination(top, path, to), LOST_ENTRIES));
+        }
         if is_shared && gaps.is_empty() {
             let cause = "some of its files are not yours: have their owners or root restore them";
             gaps.push(incomplete(destination(top, path, to), cause));
@@ -322,30 +251,37 @@ impl History<'_> {
         let may_displace_others = path == to && !self.cred.is_root();
         let foreign = if may_displace_others { foreign_directories(entries, path) } else { BTreeSet::new() };
 
-        let mut directories =
-            Directories { history: self, known: BTreeMap::new(), created: Vec::new(), foreign };
+        let mut directories = Directories::new(self, foreign);
         let mut files = BTreeMap::<u64, Vec<_>>::new();
-        let mut sources = BTreeMap::new();
         let mut done = BTreeSet::new();
+        let mut bypassed = BTreeSet::new();
+        // The user has chosen what is above another path.
+        let min_depth = if path == to { 0 } else { depth_of(path) };
 
         let wanted: BTreeSet<_> = selected.values().map(|entry| entry.key.number).collect();
         for entry in selected.into_values() {
-            let path = destination(&entry.path, path, to);
-            let name =
-                path.rsplit(|byte| *byte == b'/').next().filter(|_| !entry.is_dir()).unwrap_or_default();
-            if entry.is_dir() {
-                sources.insert(path.clone(), entry.clone());
-            }
+            let live = destination(&entry.path, path, to);
+            let parent = directories.ensure(parent_path(&live), &mut outcome).await;
+            let Some(dir) = outcome.record(&live, parent)? else { continue };
 
-            let dir = directories.ensure(&path[..path.len() - name.len()], &sources).await;
-            let Some(dir) = outcome.record(&path, dir)? else { continue };
-
-            if entry.is_dir() {
-                done.insert(entry.key.number);
+            if let Some(former) = directories.bypassed(&entry, &live, min_depth) {
+                bypassed.insert(if path == to { former.to_vec() } else { destination(former, path, to) });
+            } else if entry.is_dir() {
+                let number = entry.key.number;
+                directories.sources.insert(live.clone(), entry);
+                let ensured = directories.ensure(&live, &mut outcome).await;
+                done.extend(outcome.record(&live, ensured)?.map(|_| number));
             } else {
-                let target = Target { dir, name: Bytes::copy_from_slice(name), path };
-                files.entry(entry.attr.ino).or_default().push((target, entry));
+                let name =
+                    Bytes::copy_from_slice(live.rsplit(|byte| *byte == b'/').next().unwrap_or_default());
+                files.entry(entry.attr.ino).or_default().push((Target { dir, name, path: live }, entry));
             }
+        }
+
+        for dir in bypassed {
+            let cause = "more users can enter it than the directory that the files were in: \
+                         close or rename it, or restore to another path";
+            outcome.failures.push((dir, FsError::new(ErrorCode::ErrorExists, cause)));
         }
 
         let mut results = futures::stream::iter(files.into_values())
@@ -353,11 +289,13 @@ impl History<'_> {
             .buffer_unordered(PARALLEL);
         while let Some(names) = results.next().await {
             for (path, result) in names {
-                done.extend(outcome.record(&path, result)?);
+                let Some((number, shortcoming)) = outcome.record(&path, result)? else { continue };
+                done.insert(number);
+                outcome.note(&path, shortcoming);
             }
         }
 
-        directories.finish(sources, &mut outcome).await?;
+        directories.finish(&mut outcome).await?;
         self.client.sync().await?;
         self.purge(&self.spent_entries(entries, &wanted, &done)).await?;
         Ok(Restored { restored: done.len() as u64, ..outcome })
@@ -387,15 +325,27 @@ impl History<'_> {
     }
 
     /// Restores the names of one inode as hard links. Returns the number of each restored entry.
-    async fn restore_names(self, names: Vec<(Target, Removed)>) -> Vec<(Vec<u8>, FsResult<u64>)> {
+    async fn restore_names(
+        self,
+        names: Vec<(Target, Removed)>,
+    ) -> Vec<(Vec<u8>, FsResult<(u64, Option<Shortcoming>)>)> {
         let mut clone = None;
         let mut results = Vec::new();
         for (target, entry) in names {
-            let result = match clone {
-                Some(ino) => self.link_to(ino, &target, false).await,
-                None => self.clone_to(&entry.attr, &target, false).await.map(|ino| clone = Some(ino)),
+            let restore = async {
+                if let Some(ino) = clone {
+                    return self.link_to(ino, &target, false).await.map(|()| None);
+                }
+
+                let (ino, shortcoming) =
+                    self.clone_to(&self.model(&entry.attr).await?, &target, false).await?;
+                clone = Some(ino);
+                // A file that could be removed has no flag that forbids a link.
+                Ok(self.clone_flags(&entry.attr, ino).await?.or(shortcoming))
             };
-            results.push((target.path, result.map(|()| entry.key.number)));
+
+            let result = restore.await.map(|shortcoming| (entry.key.number, shortcoming));
+            results.push((target.path, result));
         }
         results
     }

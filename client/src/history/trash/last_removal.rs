@@ -3,11 +3,12 @@
 //! A removal that followed a listing is known exactly by its mark. For names that were removed one by one, or
 //! without a mark, the times must tell. In doubt they restore a file too many rather than one too few.
 
-use super::is_dir;
+use crate::history::exposure::Permissions;
+use crate::history::is_dir;
 use bytes::Bytes;
 use dfs_proto::tree::is_within;
 use dfs_proto::v1::removal::Cause;
-use dfs_proto::v1::{Attr, RemovalTally, Timestamp, TrashItem, TrashKey};
+use dfs_proto::v1::{Attr, RemovalTally, Timestamp, TrashItem, TrashKey, TrashLoss};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A longer pause always ends a series.
@@ -36,6 +37,10 @@ pub(super) struct Removed {
     pub contents: Vec<RemovalTally>,
     /// It was removed together with an entry that the user cannot list.
     pub is_shared: bool,
+    /// The directories of its path that keep some users out, each with its depth.
+    pub closed: Vec<(usize, Permissions)>,
+    /// What the trash has lost below the listed path.
+    pub losses: Vec<TrashLoss>,
 }
 
 pub(super) fn millis(time: Option<Timestamp>) -> u64 {
@@ -46,6 +51,8 @@ impl From<TrashItem> for Removed {
     fn from(item: TrashItem) -> Self {
         let entry = item.entry.unwrap_or_default();
         let removal = item.removal.unwrap_or_default();
+        let closed =
+            item.closed.iter().filter_map(|dir| Some((dir.depth as usize, dir.permissions.as_ref()?.into())));
         Self {
             key: entry.key.unwrap_or_default(),
             path: entry.path,
@@ -60,6 +67,8 @@ impl From<TrashItem> for Removed {
             tally: item.tally,
             contents: item.contents,
             is_shared: item.is_shared,
+            closed: closed.collect(),
+            losses: item.losses,
         }
     }
 }

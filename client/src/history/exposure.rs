@@ -1,0 +1,175 @@
+//! Whether a restore would let a user in who was kept out. No I/O.
+//!
+//! Permissions are compared by trying them: the users differ only in which of the named users and groups they
+//! are, so a few of them stand for all.
+
+use dfs_proto::posix::acl::{Acl, Tag, Verdict};
+use dfs_proto::v1::{Attr, ClosedAncestor, Cred};
+use std::collections::BTreeSet;
+
+pub(super) const READ: u32 = 4;
+pub(super) const WRITE: u32 = 2;
+pub(super) const SEARCH: u32 = 1;
+
+/// Stands for each user and group that no permission names. No inode can have it.
+const UNNAMED: u32 = u32::MAX;
+const GROUP_BITS: u32 = 0o070;
+const OTHER_BITS: u32 = 0o007;
+
+/// Who may do what with one inode.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Permissions {
+    pub uid: u32,
+    pub gid: u32,
+    pub mode: u32,
+    acl: Option<Acl>,
+}
+
+impl From<&ClosedAncestor> for Permissions {
+    fn from(dir: &ClosedAncestor) -> Self {
+        Self::new(&Attr { uid: dir.uid, gid: dir.gid, mode: dir.mode, ..Attr::default() }, &dir.acl)
+    }
+}
+
+impl Permissions {
+    /// `acl`: the value of its xattr, or nothing.
+    pub fn new(attr: &Attr, acl: &[u8]) -> Self {
+        Self { uid: attr.uid, gid: attr.gid, mode: attr.mode, acl: Acl::parse(acl).ok().flatten() }
+    }
+
+    /// The same after a chmod.
+    pub fn with_mode(&self, mode: u32) -> Self {
+        let mut changed = Self { mode, ..self.clone() };
+        if let Some(acl) = &mut changed.acl {
+            acl.chmod(mode);
+        }
+        changed
+    }
+
+    /// The owner has every right, because it can change the mode.
+    fn grants(&self, user: &Cred, right: u32) -> bool {
+        if user.uid == self.uid {
+            return true;
+        }
+
+        if let Some(acl) = &self.acl
+            && self.mode & GROUP_BITS != 0
+        {
+            let owner = Attr { uid: self.uid, gid: self.gid, ..Attr::default() };
+            return matches!(acl.check(user, &owner, right), Verdict::Granted);
+        }
+        let class = if user.gid == self.gid || user.groups.contains(&self.gid) { 3 } else { 0 };
+        self.mode >> class & right != 0
+    }
+
+    /// Whether they give some user one of these rights that `limit` denies.
+    pub fn exceed(&self, limit: &Self, rights: &[u32]) -> bool {
+        let gains =
+            |user: &Cred| rights.iter().any(|right| self.grants(user, *right) && !limit.grants(user, *right));
+        self != limit && typical_users([self, limit]).iter().any(gains)
+    }
+
+    /// Their mode, without as many classes as it takes to stay within `limit`. Their owner is not judged.
+    pub fn mode_within(&self, limit: &Self, rights: &[u32]) -> u32 {
+        let limit = Self { uid: self.uid, ..limit.clone() };
+        let common = self.mode & (limit.mode | !(GROUP_BITS | OTHER_BITS));
+        let private = self.mode & !(GROUP_BITS | OTHER_BITS);
+
+        let choices = [self.mode, common, common & !GROUP_BITS, common & !OTHER_BITS];
+        choices.into_iter().find(|mode| !self.with_mode(*mode).exceed(&limit, rights)).unwrap_or(private)
+    }
+}
+
+/// One user for each named one and for all others, in none, one, all but one, and all of the named groups.
+/// Root is left out.
+fn typical_users<'p>(all: impl IntoIterator<Item = &'p Permissions>) -> Vec<Cred> {
+    let mut uids = BTreeSet::from([UNNAMED]);
+    let mut gids = BTreeSet::new();
+    for permissions in all {
+        uids.insert(permissions.uid);
+        gids.insert(permissions.gid);
+        for entry in permissions.acl.iter().flat_map(Acl::entries) {
+            match entry.tag {
+                Tag::User => uids.insert(entry.id),
+                Tag::Group => gids.insert(entry.id),
+                _ => continue,
+            };
+        }
+    }
+    uids.remove(&0);
+
+    let mut memberships = BTreeSet::from([Vec::new(), Vec::from_iter(gids.iter().copied())]);
+    for gid in &gids {
+        memberships.insert(vec![*gid]);
+        memberships.insert(gids.iter().copied().filter(|other| other != gid).collect());
+    }
+
+    let mut users = Vec::new();
+    for uid in uids {
+        users.extend(memberships.iter().map(|groups| Cred { uid, gid: UNNAMED, groups: groups.clone() }));
+    }
+    users
+}
+
+/// Whether a user other than `caller` can pass all directories of a path, and could not pass `former`.
+pub(super) fn bypasses(path: &[&Permissions], former: &Permissions, caller: u32) -> bool {
+    if path.contains(&former) {
+        return false;
+    }
+
+    let users = typical_users(path.iter().copied().chain([former]));
+    let mut kept_out = users.iter().filter(|user| user.uid != caller && !former.grants(user, SEARCH));
+    kept_out.any(|user| path.iter().all(|dir| dir.grants(user, SEARCH)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dfs_proto::posix::acl::AclEntry;
+
+    const ALL: &[u32] = &[READ, WRITE, SEARCH];
+
+    fn plain(uid: u32, gid: u32, mode: u32) -> Permissions {
+        Permissions { uid, gid, mode, acl: None }
+    }
+
+    /// Of user 1 and group 1, with an entry for user 7.
+    fn with_entry(mode: u32, perm: u32) -> Permissions {
+        let tags =
+            [(Tag::UserObj, 7), (Tag::User, perm), (Tag::GroupObj, 5), (Tag::Mask, 7), (Tag::Other, 0)];
+        let entries = tags.map(|(tag, perm)| AclEntry { tag, perm, id: 7 });
+        Permissions { acl: Some(Acl::from_entries(entries.into()).unwrap()), ..plain(1, 1, 0) }
+            .with_mode(mode)
+    }
+
+    #[test]
+    fn a_mode_an_owner_a_group_or_an_acl_can_let_a_user_in() {
+        let limit = plain(1, 1, 0o750);
+        for wider in [plain(1, 1, 0o755), plain(2, 1, 0o750), plain(1, 2, 0o750), with_entry(0o750, 5)] {
+            assert!(wider.exceed(&limit, ALL), "{wider:?}");
+        }
+        for narrower in [plain(1, 1, 0o550), plain(0, 1, 0o750), plain(1, 2, 0o700), with_entry(0o750, 0)] {
+            assert!(!narrower.exceed(&limit, ALL), "{narrower:?}");
+        }
+        assert!(plain(1, 1, 0o755).exceed(&with_entry(0o755, 0), ALL));
+    }
+
+    #[test]
+    fn a_mode_loses_only_what_it_must() {
+        assert_eq!(plain(1, 1, 0o2775).mode_within(&plain(1, 1, 0o750), ALL), 0o2750);
+        assert_eq!(plain(1, 2, 0o775).mode_within(&plain(1, 1, 0o750), ALL), 0o700);
+        assert_eq!(plain(1, 1, 0o664).mode_within(&plain(2, 2, 0o644), &[READ]), 0o664);
+    }
+
+    #[test]
+    fn any_directory_of_a_path_can_keep_a_user_out() {
+        let open = plain(0, 0, 0o755);
+        let private = plain(1, 1, 0o700);
+        assert!(bypasses(&[&open, &plain(1, 1, 0o755)], &private, 0));
+        assert!(!bypasses(&[&plain(1, 5, 0o500), &open], &private, 0));
+
+        assert!(bypasses(&[&plain(2, 2, 0o700)], &private, 0));
+        assert!(!bypasses(&[&plain(2, 2, 0o700)], &private, 2));
+        assert!(bypasses(&[&plain(0, 3, 0o750), &plain(0, 4, 0o750)], &plain(0, 5, 0o750), 0));
+    }
+}
