@@ -1,7 +1,21 @@
 // The lists of versions and snapshots.
 
 import { contentUrl, decodePath, encodePath, get, join, post } from "./api.js";
-import { badge, button, closeDialogs, dialog, field, h, link, notify, size, table, time } from "./ui.js";
+import {
+  askingBeforeLoss,
+  badge,
+  button,
+  closeDialogs,
+  count,
+  dialog,
+  field,
+  h,
+  link,
+  notify,
+  size,
+  table,
+  time,
+} from "./ui.js";
 
 /** @import { Commands } from "./responses.js" */
 
@@ -22,16 +36,20 @@ export async function historyOf(path, writable) {
     post(call, { path, id })
       .then(closeDialogs)
       .then(() => notify(done));
+
   const effect = dir
-    ? [
-        "Changed and deleted files return to their state in the snapshot. Newer files stay.",
-        h(
-          "div.banner.warn",
-          {},
-          "Owners and permissions return too. A folder that was made private since then opens again, with its newer files.",
-        ),
-      ]
+    ? "Changed and deleted files return to their state in the snapshot. Newer files stay, and so do permissions that were narrowed since."
     : "The current content is kept as a version.";
+  const restore = (/** @type {string} */ id) =>
+    askingBeforeLoss("Restore", async (force) => {
+      const { kept_closed: closed } = await post("restore", { path, id, force });
+      const note = dir
+        ? ` Permissions stay narrower than in the snapshot for ${count(closed, "item")}.`
+        : " The file is now closed to those who could not read that version.";
+      closeDialogs();
+      notify(`Restored.${closed ? note : ""}`);
+    });
+
   const rows = entries.map(({ id, name, created, locked_until: locked, size: bytes }) => [
     dir
       ? h("a", { href: link("files", join(path, `.snapshots/${id}`)), onclick: closeDialogs }, name)
@@ -39,9 +57,7 @@ export async function historyOf(path, writable) {
     time(created),
     writable && [
       button("Restore", () =>
-        dialog(`Restore ${dir ? "snapshot" : "version"} ${name}?`, effect, "Restore", () =>
-          change("restore", id, "Restored."),
-        ),
+        dialog(`Restore ${dir ? "snapshot" : "version"} ${name}?`, effect, "Restore", () => restore(id)),
       ),
       dir &&
         ((locked ?? 0) > Date.now()

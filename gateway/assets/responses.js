@@ -406,6 +406,12 @@
  */
 
 /**
+ * @typedef {object} Outlook
+ * @property {number | null} trash
+ * @property {string[]} warnings
+ */
+
+/**
  * @typedef {object} Properties
  * @property {boolean} acl
  * @property {boolean} changeable
@@ -442,6 +448,11 @@
  * @property {string} name
  * @property {string} path
  * @property {number} size
+ */
+
+/**
+ * @typedef {object} RestoreReport
+ * @property {number} kept_closed
  */
 
 /**
@@ -569,6 +580,7 @@
  * @typedef {{
  *   "access-key": Keys,
  *   "begin-maintenance": MaintenanceBegun,
+ *   "check-delete": Outlook,
  *   "clear-alert": null,
  *   "connect": Connection,
  *   "copy-entries": Copied,
@@ -590,8 +602,8 @@
  *   "quota": null,
  *   "release-backup": BackupReleased,
  *   "replace-secret": Keys,
- *   "restore": null,
- *   "restore-trash": null,
+ *   "restore": RestoreReport,
+ *   "restore-trash": RestoreReport,
  *   "revoke": null,
  *   "revoke-mount-credential": null,
  *   "share": ShareLink,

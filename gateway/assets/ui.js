@@ -1,6 +1,6 @@
 // Building blocks of the pages. Text enters the document only through `h`, as text nodes.
 
-import { decodePath, query } from "./api.js";
+import { decodePath, query, statusOf } from "./api.js";
 
 /** @import { Session } from "./responses.js" */
 /** @typedef {Record<string, string>} Fields */
@@ -9,6 +9,8 @@ import { decodePath, query } from "./api.js";
 const SVG = ["svg", "path", "g", "polyline", "polygon"];
 const NOTICE_MS = 5000;
 const UNDO_MS = 30_000;
+/** The status with which the gateway refuses to destroy data without `force`. */
+const NEEDS_FORCE = 428;
 /** @type {Fields} */
 const ICONS = {
   files: "M3 19V5h6l2 3h10v11z",
@@ -297,7 +299,8 @@ export function form(style, submit, ...content) {
 }
 
 /**
- * A modal dialog. Resolves when it closes, to whether its action was taken.
+ * A modal dialog. Resolves when it closes, to whether its action was taken. The gateway does not stop an
+ * action that it has begun, so Cancel is off meanwhile. The action waits for content that is a promise.
  * @param {string} title
  * @param {unknown} content
  * @param {string} [label]
@@ -306,7 +309,15 @@ export function form(style, submit, ...content) {
  */
 export function dialog(title, content, label, action) {
   const node = h("dialog", { "aria-label": title });
+  const cancel = button(label ? "Cancel" : "Close", () => node.close());
+  const confirm = label && h("button.primary", {}, label);
+  const setRunning = (/** @type {boolean} */ isRunning) => {
+    cancel.disabled = isRunning;
+    node.setAttribute("closedby", isRunning ? "none" : "closerequest");
+  };
+
   const submit = async (/** @type {Fields} */ fields) => {
+    setRunning(true);
     try {
       await action?.(fields);
       node.close("done");
@@ -314,22 +325,49 @@ export function dialog(title, content, label, action) {
       if (node.open) throw error;
       notify(error);
     } finally {
+      setRunning(false);
       // An action that fails may have done a part.
       if (action) reload();
     }
   };
-  const buttons = h(
-    "div.row.end",
-    {},
-    button(label ? "Cancel" : "Close", () => node.close()),
-    label && h("button.primary", {}, label),
-  );
-  node.append(form("stack", submit, h("h2", {}, title), content, buttons));
+  node.addEventListener("cancel", (/** @type {Event} */ event) => cancel.disabled && event.preventDefault());
+
+  let shown = content;
+  if (content instanceof Promise) {
+    const place = h("div.stack", { "aria-live": "polite" }, "Checking…");
+    shown = place;
+    confirm.disabled = true;
+    content.catch(errorBox).then((found) => {
+      place.replaceChildren(...[found].flat());
+      confirm.disabled = false;
+    });
+  }
+
+  node.append(form("stack", submit, h("h2", {}, title), shown, h("div.row.end", {}, cancel, confirm)));
   // Over another page, its question would seem to be about that one.
-  if (action) addEventListener("hashchange", () => node.close(), { once: true });
+  const leave = () => {
+    if (node.open && cancel.disabled) notify(`Still in progress: ${title.replace(/\?$/, "")}.`);
+    node.close();
+  };
+  if (action) addEventListener("hashchange", leave, { once: true });
   document.body.append(node);
   node.showModal();
   return new Promise((resolve) =>
     node.addEventListener("close", () => resolve(node.returnValue === "done")),
   ).finally(() => node.remove());
+}
+
+/**
+ * Makes a call. If the gateway refuses because it would destroy data, asks, and repeats it with `force`.
+ * @param {string} label
+ * @param {(force: boolean) => Promise<unknown>} call
+ */
+export async function askingBeforeLoss(label, call) {
+  try {
+    await call(false);
+  } catch (error) {
+    if (statusOf(error) !== NEEDS_FORCE) throw error;
+    const warning = h("div.banner.warn", {}, /** @type {Error} */ (error).message);
+    await dialog(`${label} anyway?`, warning, `${label} anyway`, () => call(true));
+  }
 }

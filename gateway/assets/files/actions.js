@@ -1,7 +1,7 @@
 // What can be done with one entry, or with several.
 
 import { share } from "../access/links.js";
-import { contentUrl, decodePath, encodePath, get, join, parent, post, query, request } from "../api.js";
+import { contentUrl, decodePath, encodePath, join, parent, post, query, request } from "../api.js";
 import { showHistory } from "../history.js";
 import { trashTime } from "../storage.js";
 import { bar, button, card, count, dialog, h, icon, notify, reload } from "../ui.js";
@@ -111,36 +111,25 @@ async function undo(deleted) {
 }
 
 /**
- * What the trash will do with the entries. Each folder can have its own setting.
- * @param {Entry[]} entries
+ * What the trash will do with a selection.
+ * @param {import("../api.js").Values} values
  */
-async function outlook(entries) {
-  const folders = new Set(entries.map(({ dir, path }) => (dir ? path : parent(path))));
-  const times = [...folders].map((path) =>
-    get("storage", { path }).then(
-      ({ trash }) => trash,
-      () => NaN,
-    ),
-  );
-  const shortest = Math.min(...(await Promise.all(times)));
-
-  if (Number.isNaN(shortest))
-    return h("div.banner.warn", {}, "Whether the trash is on here could not be found out.");
-  if (shortest === 0) return h("div.banner.warn", {}, "The trash is off here. This cannot be undone.");
-  const exception = entries.some(({ dir }) => dir) ? ", unless a folder inside has its own setting" : "";
-  return `The trash keeps deleted files for ${trashTime(shortest)}${exception}.`;
+async function outlook(values) {
+  const { trash, warnings } = await post("check-delete", values);
+  if (warnings.length) return warnings.map((warning) => h("div.banner.warn", {}, warning));
+  return trash ? `The trash keeps deleted files for ${trashTime(trash)}.` : "";
 }
 
 /** @param {Entry[]} entries */
-async function remove(entries) {
+function remove(entries) {
   const values = selection(entries);
-  return dialog(`Delete ${subject(entries)}?`, await outlook(entries), "Delete", async () => {
+  return dialog(`Delete ${subject(entries)}?`, outlook(values), "Delete", async () => {
     const deleted = await post("delete-entries", values);
     const kept = deleted.filter(({ tree }) => tree !== null);
     const missing = deleted.length - kept.length;
 
     const warning = missing
-      ? ` Your trash does not have ${deleted.length > 1 ? `${missing} of them` : "it"}.`
+      ? ` Your trash does not keep all of ${deleted.length > 1 ? `${missing} of them` : "it"}.`
       : "";
     notify(`Deleted ${subject(entries)}.${warning}`, kept.length ? () => undo(kept) : undefined);
   });

@@ -1,7 +1,21 @@
 // The page Cluster: health with its remedies, charts, servers and clients.
 
 import { get, post } from "../api.js";
-import { badge, bar, button, card, dialog, errorBox, h, link, size, table, tile, time } from "../ui.js";
+import {
+  askingBeforeLoss,
+  badge,
+  bar,
+  button,
+  card,
+  dialog,
+  errorBox,
+  h,
+  link,
+  size,
+  table,
+  tile,
+  time,
+} from "../ui.js";
 import { daemons } from "./daemons.js";
 import { live, livePage } from "./live.js";
 import { manualLink } from "./manual.js";
@@ -34,12 +48,13 @@ const findingRow = ({ severity, text, advice, topic }) =>
 /** @param {Alert} alert */
 function alertRow({ id, rule, time: raised, identity, address, path }) {
   const effect = "The trash and versions that it protects can expire again, and its identity can write.";
+  const clear = () => askingBeforeLoss("Clear", (force) => post("clear-alert", { id, force }));
   return [
     badge("bad", rule.replaceAll("_", " ")),
     time(raised),
     identity ? h("a", { href: link("audit", "/", { identity, since: "" }) }, identity) : address,
     path,
-    button("Clear", () => dialog(`Clear alert ${id}?`, effect, "Clear", () => post("clear-alert", { id }))),
+    button("Clear", () => dialog(`Clear alert ${id}?`, effect, "Clear", clear)),
   ];
 }
 

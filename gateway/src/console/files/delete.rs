@@ -5,11 +5,12 @@ use super::selection::{Selection, check_changeable, check_detachable, check_pare
 use super::walk::{Node, SEARCH, WRITE, Walk, at, at_entry};
 use crate::console::messages::{Form, Json, PathRequest, Reply};
 use crate::console::user::User;
-use crate::files::refuse_snapshots;
+use crate::files::{parent, refuse_snapshots};
 use crate::http::{self, Failure};
 use crate::sorted_dirs::PARALLEL;
+use dfs_client::history::{Forecast, Loss};
 use dfs_client::tree::TreeRemoval;
-use dfs_client::{FileSystem, FsResult, InodeNo};
+use dfs_client::{FileSystem, FsResult, Inode, InodeNo};
 use futures::future::join_all;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -25,20 +26,21 @@ pub async fn delete(User { fs, .. }: User, Form(request): Form<PathRequest>) -> 
     }
     check_new_path(&request.path)?;
 
-    delete_all(&fs, &[find(&fs, &request.path).await?]).await.map(Json)
+    delete_all(&fs, &[find(&fs, &request.path).await?]).await?;
+    Ok(Json(()))
 }
 
 #[derive(Serialize, JsonSchema)]
 pub struct Deleted {
     /// Percent-encoded.
     path: String,
-    /// For `/api/restore-trash`. Null: the user's trash does not have it.
+    /// For `/api/restore-trash`. Null: the user's trash does not keep all of it.
     tree: Option<u64>,
 }
 
 pub async fn delete_entries(User { fs, .. }: User, Form(selection): Form<Selection>) -> Reply<Vec<Deleted>> {
     let entries = selection.nodes(&fs).await?;
-    delete_all(&fs, &entries).await?;
+    let survey = delete_all(&fs, &entries).await?;
 
     let mut deleted = Vec::new();
     for some in entries.chunks(PARALLEL) {
@@ -46,7 +48,38 @@ pub async fn delete_entries(User { fs, .. }: User, Form(selection): Form<Selecti
             deleted.push(result.map_err(|error| Failure::from(error).after("All entries were deleted."))?);
         }
     }
+
+    let lacks_room = survey.forecast.losses().iter().any(|loss| matches!(loss, Loss::BeyondAllowance(_)));
+    for (entry, is_whole) in deleted.iter_mut().zip(survey.is_whole) {
+        if lacks_room || !is_whole {
+            entry.tree = None;
+        }
+    }
     Ok(Json(deleted))
+}
+
+#[derive(Serialize, JsonSchema)]
+pub struct Outlook {
+    /// For how many seconds at least the trash keeps what enters it. Null: nothing does.
+    trash: Option<u64>,
+    /// Why the user could not undo it, or what else it would destroy.
+    warnings: Vec<String>,
+}
+
+pub async fn check_entries(User { fs, .. }: User, Form(selection): Form<Selection>) -> Reply<Outlook> {
+    let Survey { forecast, foreign, .. } = check(&fs, &selection.nodes(&fs).await?).await?;
+
+    let describe = |loss: &Loss| match loss {
+        Loss::OlderHistory(_) => format!("The trash is full: {loss}."),
+        _ => format!("This cannot be undone: {loss}."),
+    };
+    let mut warnings: Vec<_> = forecast.losses().iter().map(describe).collect();
+    if foreign > 0 {
+        warnings.push(format!(
+            "You cannot undo this: other users own {foreign} of the files, and only they or root can restore them."
+        ));
+    }
+    Ok(Json(Outlook { trash: forecast.retention_s(), warnings }))
 }
 
 async fn find_in_trash(fs: &FileSystem, node: &Node) -> FsResult<Deleted> {
@@ -61,11 +94,8 @@ async fn find_in_trash(fs: &FileSystem, node: &Node) -> FsResult<Deleted> {
     })
 }
 
-async fn delete_all(fs: &FileSystem, entries: &[Node]) -> Result<(), Failure> {
-    let is_one_step = matches!(entries, [entry] if !entry.inode.is_dir());
-    if !is_one_step {
-        check(fs, entries).await.map_err(|failure| failure.after("Nothing was deleted."))?;
-    }
+async fn delete_all(fs: &FileSystem, entries: &[Node]) -> Result<Survey, Failure> {
+    let survey = check(fs, entries).await.map_err(|failure| failure.after("Nothing was deleted."))?;
 
     let fs = fs.for_tree_removal();
     for (whole, entry) in entries.iter().enumerate() {
@@ -74,7 +104,7 @@ async fn delete_all(fs: &FileSystem, entries: &[Node]) -> Result<(), Failure> {
             return Err(Failure::from(error).after(progress("deleted", entries, whole, part)));
         }
     }
-    Ok(())
+    Ok(survey)
 }
 
 /// An empty folder can be removed even if it cannot be read.
@@ -82,23 +112,51 @@ fn has_entries(node: &Node) -> bool {
     node.inode.is_dir() && node.inode.attr().size > 0
 }
 
-/// Finds what the masters would refuse.
-async fn check(fs: &FileSystem, entries: &[Node]) -> Result<(), Failure> {
-    check_parents(fs, entries).await?;
+/// What the trash will do with the entries of a delete.
+struct Survey {
+    forecast: Forecast,
+    /// The names that enter the trash of another user.
+    foreign: u64,
+    /// For each entry, whether all of it enters the trash of this user.
+    is_whole: Vec<bool>,
+}
 
-    let mut walk = Walk::default();
-    for entry in entries {
-        check_folder(entry, &mut walk).await.map_err(at(&entry.path))?;
+impl Survey {
+    /// Returns whether the name enters the user's trash.
+    async fn add(&mut self, fs: &FileSystem, dir: &Inode, node: &Node) -> FsResult<bool> {
+        let attr = node.inode.attr();
+        let is_kept = self.forecast.add(InodeNo(dir.attr().ino), node.name(), attr).await?;
+        let is_own = fs.cred().is_root() || fs.cred().uid == attr.uid;
+
+        self.foreign += u64::from(is_kept && !is_own);
+        Ok(is_kept && is_own)
+    }
+}
+
+/// Finds what the masters would refuse, and what the trash would keep.
+async fn check(fs: &FileSystem, entries: &[Node]) -> Result<Survey, Failure> {
+    let is_one_step = matches!(entries, [entry] if !entry.inode.is_dir());
+    if !is_one_step {
+        check_parents(fs, entries).await?;
     }
 
-    while let Some(page) = walk.next().await? {
-        for entry in page.nodes(|_| true).await? {
-            crate::s3::refuse_bucket_file(entry.name())?;
-            check_detachable(fs, &page.dir.inode, &entry)?;
-            check_folder(&entry, &mut walk).await.map_err(at(&entry.path))?;
+    let mut survey = Survey { forecast: fs.forecast(), foreign: 0, is_whole: Vec::new() };
+    for top in entries {
+        let mut walk = Walk::default();
+        check_folder(top, &mut walk).await.map_err(at(&top.path))?;
+        let mut is_whole = survey.add(fs, &fs.inode(parent(&top.path)).await?, top).await?;
+
+        while let Some(page) = walk.next().await? {
+            for entry in page.nodes(|_| true).await? {
+                crate::s3::refuse_bucket_file(entry.name())?;
+                check_detachable(fs, &page.dir.inode, &entry)?;
+                check_folder(&entry, &mut walk).await.map_err(at(&entry.path))?;
+                is_whole &= survey.add(fs, &page.dir.inode, &entry).await?;
+            }
         }
+        survey.is_whole.push(is_whole);
     }
-    Ok(())
+    Ok(survey)
 }
 
 async fn check_folder(node: &Node, walk: &mut Walk) -> FsResult<()> {

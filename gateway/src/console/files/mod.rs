@@ -35,6 +35,11 @@ pub fn routes(api: Api) -> Api {
         .post("/api/move", "Renames a file or a folder. It replaces nothing.", rename::rename)
         .post("/api/move-entries", "Moves entries into a folder. It replaces nothing.", rename::move_entries)
         .post("/api/copy-entries", "Copies entries into a folder. It replaces nothing.", copy::copy_entries)
+        .post(
+            "/api/check-delete",
+            "Says what the trash would keep. It deletes nothing.",
+            delete::check_entries,
+        )
         .post("/api/delete", "Deletes a file or a whole folder.", delete::delete)
         .post("/api/delete-entries", "Deletes entries, and finds them in the trash.", delete::delete_entries)
         .section("Contents")

@@ -7,7 +7,7 @@ use super::messages::{Form, Json, PathRequest, Reply, millis, text};
 use super::request::request;
 use super::user::User;
 use crate::http::{self, Failure};
-use dfs_client::history::Restored;
+use dfs_client::history::{NEEDS_FORCE, RestoreOptions, Restored};
 use dfs_client::v1::tree_change::Op;
 use dfs_client::v1::{CreateSnapshot, Snapshot};
 use dfs_client::{FsResult, Inode};
@@ -28,16 +28,31 @@ pub fn routes(api: Api) -> Api {
         .post("/api/delete-snapshot", "Deletes a snapshot.", delete_snapshot)
 }
 
+/// The refusal of an action that would destroy data. The page asks, and repeats it with `force`.
+pub fn needs_force(loss: &str) -> Failure {
+    Failure::new(StatusCode::PRECONDITION_REQUIRED, format!("Nothing was changed: {loss}."))
+}
+
+#[derive(Serialize, JsonSchema)]
+pub struct RestoreReport {
+    /// How many files and folders have narrower permissions, so that the restore opens nothing.
+    kept_closed: u64,
+}
+
 /// A restore continues after a path has failed, and then counts as a failure.
-fn report(outcome: FsResult<Restored>) -> Reply {
-    let Restored { restored, failures, .. } = match outcome.map_err(Failure::from) {
+fn report(outcome: FsResult<Restored>) -> Reply<RestoreReport> {
+    let outcome = outcome.map_err(|error| match error.code {
+        NEEDS_FORCE => needs_force(&error.message),
+        _ => Failure::from(error),
+    });
+    let Restored { restored, kept_closed, failures, .. } = match outcome {
         Err(failure) if failure.status() == StatusCode::SERVICE_UNAVAILABLE => {
             return Err(failure.after("The restore was interrupted: repeat it to finish it."));
         }
         outcome => outcome?,
     };
     if failures.is_empty() {
-        return Ok(Json(()));
+        return Ok(Json(RestoreReport { kept_closed }));
     }
 
     let count = failures.len();
@@ -45,7 +60,7 @@ fn report(outcome: FsResult<Restored>) -> Reply {
     let causes: Vec<_> = shown.map(|(path, error)| http::explain(&error.during(text(&path)))).collect();
     Err(Failure::new(
         StatusCode::CONFLICT,
-        format!("{restored} restored, {count} not. {}", causes.join("; ")),
+        format!("The restore is incomplete, with {restored} done and {count} failed. {}", causes.join("; ")),
     ))
 }
 
@@ -100,10 +115,24 @@ request! {
     }
 }
 
-pub async fn restore(user: User, Form(request): Form<SnapshotRequest>) -> Reply {
+request! {
+    pub struct Consent {
+        /// Restores even if that deletes newer data or older history for good. Otherwise that gets status 428.
+        force: bool,
+        /// Restores even if that opens files to users who are kept out of them.
+        reopen: bool,
+    }
+}
+
+pub async fn restore(
+    user: User,
+    Form(request): Form<SnapshotRequest>,
+    Form(Consent { force, reopen }): Form<Consent>,
+) -> Reply<RestoreReport> {
     let live = user.fs.inode(&request.path).await?;
     let earlier = find_earlier(&live, &request.id).await?;
-    let result = report(live.restore(&earlier).await);
+    let options = RestoreOptions { force, reopen, ..RestoreOptions::default() };
+    let result = report(live.restore_with(&earlier, options).await);
 
     let Err(failure) = result else { return result };
     if live.is_file() && user.fs.stat(&request.path).await.is_ok_and(|now| now.mtime != live.attr().mtime) {
@@ -136,6 +165,9 @@ mod tests {
         assert!(report(Ok(Restored::default())).is_ok());
 
         outcome.failures.push((b"/a".to_vec(), ErrorCode::ErrorExists.into()));
-        assert_eq!(report(Ok(outcome)).err().unwrap().to_string(), "2 restored, 1 not. Already exists: /a");
+        assert_eq!(
+            report(Ok(outcome)).err().unwrap().to_string(),
+            "The restore is incomplete, with 2 done and 1 failed. Already exists: /a"
+        );
     }
 }

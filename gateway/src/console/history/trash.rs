@@ -1,6 +1,6 @@
 //! The trash: listing, restoring and emptying.
 
-use super::report;
+use super::{RestoreReport, report};
 use crate::console::files::{check_new_path, check_unused};
 use crate::console::messages::{Form, Json, Reply, millis, text};
 use crate::console::request::request;
@@ -108,7 +108,7 @@ request! {
     }
 }
 
-pub async fn restore(User { fs, .. }: User, Form(request): Form<RestoreRequest>) -> Reply {
+pub async fn restore(User { fs, .. }: User, Form(request): Form<RestoreRequest>) -> Reply<RestoreReport> {
     let path = &request.path;
     let outcome = match (request.tree?, &request.to) {
         (Some(number), Some(to)) => {

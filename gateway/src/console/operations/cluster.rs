@@ -2,11 +2,12 @@
 
 use super::daemons::Daemon;
 use super::remedies::Finding;
+use crate::console::history::needs_force;
 use crate::console::messages::{Form, Json, Reply, text};
 use crate::console::request::request;
 use crate::console::user::User;
 use crate::http::{Failure, Field};
-use dfs_client::{FsResult, v1};
+use dfs_client::{ErrorCode, FsResult, v1};
 use dfs_proto::monitor::health::{Health, diagnose};
 use dfs_proto::monitor::status::{master_role, master_state};
 use schemars::JsonSchema;
@@ -230,12 +231,21 @@ request! {
     pub struct AlertRequest {
         /// The alert's id.
         id: Field<u64>,
+        /// Closes it even if a history allowance then deletes what it protects. Otherwise that gets status 428.
+        force: bool,
     }
 }
 
 pub async fn clear_alert(user: User, Form(request): Form<AlertRequest>) -> Reply {
-    user.admin()?.clear_alert(request.id?.unwrap_or(0)).await?;
-    Ok(Json(()))
+    let admin = user.admin()?;
+    let id = request.id?.unwrap_or(0);
+    match admin.ask(v1::ClearAlertRequest { id, spare_history: !request.force, ..Default::default() }).await {
+        Ok(_) => Ok(Json(())),
+        Err(error) if error.code == ErrorCode::ErrorInvalid && !request.force => {
+            Err(needs_force(&error.message))
+        }
+        Err(error) => Err(error.into()),
+    }
 }
 
 #[cfg(test)]

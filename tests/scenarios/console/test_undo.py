@@ -1,0 +1,169 @@
+"""The console promises only what the trash keeps, asks before it destroys data, and restores homes."""
+
+import os
+
+import pytest
+from playwright.sync_api import expect
+
+from harness.basics import MIB, run, wait_for
+from harness.calls import write_synced
+from scenarios.gateway.site import User
+
+from .browser import choose, click, inspect, open_page, row, submit
+from .trees import ok, plant, refusal, tree
+
+GAPS = {
+    "dfs quota set {} --bytes 1GiB --history 1MiB": "room for 1 MiB of 2",
+    "dfs quota set / --user 1001 --bytes 1GiB --history 1MiB": "room for 1 MiB of 2",
+    "dfs set --trash off {}/work/deep": "the trash is off for 2 of the files",
+    "chown 0 work/deep/file": "other users own 1 of the files",
+}
+
+
+@pytest.fixture
+def own(browser, user):
+    with open_page(browser, user) as page:
+        yield page
+
+
+@pytest.mark.parametrize("gap", GAPS)
+def test_a_delete_promises_no_undo_that_would_lack_files(site, home, own, gap):
+    plant(home, "work/file", "work/deep/file")
+    run("sh", "-ec", gap.format(f"/{home.name}"), cwd=home)
+    (home / "work/deep/file").write_bytes(bytes(2 * MIB))
+    own.reload()
+
+    try:
+        click(row(own, "work"), "Delete")
+        expect(own.get_by_role("dialog")).to_contain_text(GAPS[gap])
+        expect(own.get_by_role("dialog")).not_to_contain_text("The trash keeps")
+        submit(own, "Delete")
+        expect(own.get_by_text("Your trash does not keep all of it")).to_be_visible()
+        expect(own.get_by_role("button", name="Undo")).to_have_count(0)
+    finally:
+        site.dfs("quota", "rm", "/", "--user", 1001, check=False)
+
+
+def test_a_running_action_cannot_be_cancelled(home, own):
+    plant(home, "file")
+    own.reload()
+    held = []
+    own.route("**/api/delete-entries", lambda route: held.append(route))
+
+    click(row(own, "file"), "Delete")
+    box = own.get_by_role("dialog")
+    expect(box).to_contain_text("The trash keeps deleted files for 24 h.")
+    click(box, "Delete")
+    wait_for("the request is held", lambda: own.wait_for_timeout(10) or held)
+
+    expect(box.get_by_role("button", name="Cancel")).to_be_disabled()
+    for _ in range(2):
+        own.keyboard.press("Escape")
+    expect(box).to_be_visible()
+    held[0].continue_()
+    expect(own.get_by_text("Deleted file.")).to_be_visible()
+
+
+def test_a_restore_asks_before_it_destroys_newer_files(site, home, user, own):
+    plant(home, "work/file")
+    ok(user, "POST", "create-snapshot", path="/work", id="monday")
+    site.dfs("quota", "set", f"/{home.name}", "--bytes", "1GiB", "--history", "1MiB")
+    write_synced(home / "work/file", bytes(2 * MIB))
+    assert user.api("POST", "restore", path="/work", id="monday").status == 428
+
+    own.reload()
+    choose(own, "work", "Snapshots")
+    click(own.get_by_role("dialog"), "Restore")
+    click(own.get_by_role("dialog").last, "Restore")
+    question = own.get_by_role("dialog", name="Restore anyway?")
+    expect(question).to_contain_text("deleted for good")
+    inspect(own, "restore-anyway")
+    assert (home / "work/file").stat().st_size == 2 * MIB
+
+    click(question, "Restore anyway")
+    expect(own.get_by_text("Restored.")).to_be_visible()
+    assert (home / "work/file").read_text() == "work/file"
+
+
+def names(user):
+    return [entry["name"] for entry in ok(user, "GET", "files", path="/")["entries"]]
+
+
+@pytest.fixture
+def homes(site):
+    """A directory with the home `ann`, which has a file."""
+    homes = site.top / f"homes-{os.urandom(4).hex()}"
+    (homes / "ann").mkdir(parents=True)
+    os.chown(homes / "ann", 1001, 1001)
+    plant(homes / "ann", "notes")
+    return homes
+
+
+@pytest.fixture
+def ann(site, homes):
+    ann = User(site, homes.name, "--path", f"/{homes.name}/ann", "--user", "1001:1001")
+    assert names(ann) == ["notes"]
+    return ann
+
+
+def test_a_user_gets_into_a_home_whose_delete_was_undone(site, admin, homes, ann):
+    mount = site.mount("ann", f"credential={site.work / ann.name}.credential")
+    assert os.listdir(mount) == ["notes"]
+
+    [deleted] = ok(admin, "POST", "delete-entries", path=f"/{homes.name}", name="ann")
+    ok(admin, "POST", "restore-trash", **deleted)
+    assert names(ann) == ["notes"]
+    assert ann.dav("PUT", "/new", b"new").status == 201
+    assert tree(homes) == ["ann", "ann/new", "ann/notes"]
+    wait_for("the mount shows it", lambda: run("ls", mount, check=False).stdout == "new\nnotes\n")
+
+
+@pytest.mark.parametrize(
+    "commands",
+    [
+        "rm -r ann; sync .; dfs trash restore {0}/ann",
+        "dfs rm -r {0}/ann; dfs trash restore {0}/ann/notes",
+        "dfs rm -r {0}/ann; dfs trash restore {0}/ann --to {0}/renamed",
+        "rm -r ann; dfs snapshot restore {0} before",
+        "rm -r ann; dfs snapshot restore {0} before --to {0}/copy; dfs snapshot restore {0} before ann/notes; "
+        "touch copy/ann/copied",
+        "mkdir z; mv ann z; dfs snapshot restore {0} before",
+        "dfs rm -r {0}/ann; dfs trash restore {0}/ann; rm -r ann; dfs snapshot restore {0} before",
+    ],
+)
+def test_every_restore_lets_the_user_in_again(site, homes, ann, commands):
+    site.dfs("snapshot", "create", f"/{homes.name}", "before")
+    run("sh", "-ec", commands.format(f"/{homes.name}"), cwd=homes)
+    assert names(ann) == ["notes"]
+
+
+@pytest.mark.parametrize("has_identity", [False, True])
+def test_a_new_folder_of_the_same_name_does_not_become_the_home(site, admin, homes, ann, has_identity):
+    site.dfs("snapshot", "create", f"/{homes.name}", "before")
+    [deleted] = ok(admin, "POST", "delete-entries", path=f"/{homes.name}", name="ann")
+    (homes / "ann").mkdir()
+    os.chown(homes / "ann", 1001, 1001)
+    if has_identity:
+        User(site, f"{homes.name}-new", "--path", f"/{homes.name}/ann")
+    else:
+        plant(homes / "ann", "other")
+    before = tree(homes)
+
+    assert "rename that first" in refusal(admin, "POST", "restore-trash", **deleted)
+    assert "rename that first" in refusal(admin, "POST", "restore", path=f"/{homes.name}", id="before")
+    assert tree(homes) == before
+    assert ann.dav("GET", "/other").status != 200
+
+    (homes / "ann").rename(homes / "new")
+    ok(admin, "POST", "restore-trash", **deleted)
+    assert names(ann) == ["notes"]
+
+
+def test_another_user_cannot_give_an_identity_a_home(site, homes, ann):
+    homes.chmod(0o777)
+    site.dfs("snapshot", "create", f"/{homes.name}", "before")
+    site.dfs("rm", "-r", f"/{homes.name}/ann")
+
+    stranger = User(site, f"{homes.name}-stranger", "--user", "1002:1002")
+    assert "stay locked out" in refusal(stranger, "POST", "restore", path=f"/{homes.name}", id="before")
+    assert ann.dav("GET", "/notes").status != 200
