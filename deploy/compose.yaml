@@ -21,7 +21,8 @@ x-masters: &masters master-1,master-2,master-3
 x-peers: &peers '[{id = 1, address = "master-1"}, {id = 2, address = "master-2"}, {id = 3, address = "master-3"}]'
 
 services:
-  # Creates the keys and credentials at the first start, and exits. Root hands the new volumes to the user dfs.
+  # At the first start it creates the keys and credentials, and lets the masters create a file system. Root hands
+  # the new volumes to the user dfs.
   init:
     image: ${DFS_IMAGE:-localhost/dfs}
     command: [init]
@@ -34,6 +35,9 @@ services:
       - chunkd-1-identity:/identities/chunkd-1
       - chunkd-2-identity:/identities/chunkd-2
       - chunkd-3-identity:/identities/chunkd-3
+      - master-1:/masters/1
+      - master-2:/masters/2
+      - master-3:/masters/3
 
   master-1:
     <<: *server

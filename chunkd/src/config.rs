@@ -92,6 +92,11 @@ pub enum ConfigError {
     Patience(u64),
     #[error("`listen` is {0:?}, so `advertise` must give the address at which others reach this daemon")]
     NoAdvertise(String),
+    #[error(
+        "{0} is a network address: add a `credential`, or `authentication = \"off\"` to let anyone who \
+         reaches it read and write chunks, as in a cluster that has no credentials yet"
+    )]
+    Open(String),
 }
 
 impl Config {
@@ -170,6 +175,10 @@ impl Config {
         if self.advertise.is_none() && self.listens_everywhere() {
             return Err(ConfigError::NoAdvertise(self.listen.clone()));
         }
+
+        if self.authentication.is_none() && self.credential.is_none() && !address::is_loopback(&self.listen) {
+            return Err(ConfigError::Open(self.listen.clone()));
+        }
         Ok(())
     }
 
@@ -216,6 +225,7 @@ mod tests {
             (LEAST.replace("\"m:7100\"", ""), ["masters", "is empty"]),
             (LEAST.replace("\"/d\"", "\"/d\", \"/d\""), ["/d", "twice"]),
             (LEAST.replace("cluster_key_file", "# "), ["missing", "cluster_key_file"]),
+            (LEAST.replace("127.0.0.1", "10.0.0.1"), ["10.0.0.1:7200", "authentication = \"off\""]),
             (with("patience_ms = 0"), ["patience_ms", "1799"]),
             (with("patience_ms = 1800"), ["patience_ms", "1799"]),
         ] {

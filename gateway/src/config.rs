@@ -42,6 +42,11 @@ pub enum ConfigError {
     LimitTooLow,
     #[error("tls_certificate and tls_key go together")]
     IncompleteTls,
+    #[error(
+        "{0} is a network address: add `tls_certificate` and `tls_key`, or `plain_http = true` to let secret \
+         keys and data cross the network unencrypted"
+    )]
+    PlainHttp(String),
     #[error("{}: {source}", path.display())]
     Pem { path: PathBuf, source: pem::Error },
     #[error("{}: {source}", path.display())]
@@ -79,6 +84,7 @@ pub struct Config {
     pub(crate) webdav_url: Option<String>,
     tls_certificate: Option<PathBuf>,
     tls_key: Option<PathBuf>,
+    plain_http: bool,
     uid: u32,
     gid: u32,
     pub(crate) upload_expiry_s: u64,
@@ -117,6 +123,7 @@ impl Default for Config {
             webdav_url: None,
             tls_certificate: None,
             tls_key: None,
+            plain_http: false,
             uid: 0,
             gid: 0,
             upload_expiry_s: 7 * DAY_S,
@@ -241,9 +248,19 @@ impl Config {
     fn load_tls(&self) -> Result<Option<Arc<Certificate>>, ConfigError> {
         match (&self.tls_certificate, &self.tls_key) {
             (Some(certificate), Some(key)) => Ok(Some(Arc::new(Certificate::load(certificate, key)?))),
-            (None, None) => Ok(None),
+            (None, None) => self.check_plain_http().map(|()| None),
             _ => Err(ConfigError::IncompleteTls),
         }
+    }
+
+    fn check_plain_http(&self) -> Result<(), ConfigError> {
+        for listener in [&self.console, &self.s3, &self.webdav] {
+            let is_exposed = listener != OFF && !address::is_loopback(listener);
+            if is_exposed && !self.plain_http {
+                return Err(ConfigError::PlainHttp(listener.clone()));
+            }
+        }
+        Ok(())
     }
 
     pub(crate) fn client(&self) -> ClientConfig {
@@ -312,6 +329,16 @@ mod tests {
 
         let empty = parse("tls_certificate = '/dev/null'\ntls_key = '/dev/null'");
         assert!(matches!(empty.load_tls(), Err(ConfigError::Pem { .. })));
+    }
+
+    #[test]
+    fn plain_http_on_a_network_address_must_be_chosen() {
+        for listener in ["console", "s3", "webdav"] {
+            let exposed = format!("{listener} = '0.0.0.0:80'\ntrusted_proxies = '10.0.0.1'\n");
+            assert!(matches!(parse(&exposed).load_tls(), Err(ConfigError::PlainHttp(_))), "{listener}");
+            assert!(matches!(parse(&format!("{exposed}plain_http = true")).load_tls(), Ok(None)));
+            assert!(matches!(parse(&format!("{listener} = 'off'")).load_tls(), Ok(None)));
+        }
     }
 
     #[test]

@@ -48,7 +48,8 @@ pub struct Config {
     /// This master is added to an existing cluster with `dfs master add`, and never forms one.
     pub join: bool,
     /// Whether an empty data directory is enough to form a cluster. Otherwise it needs the founding marker.
-    pub bootstrap: bool,
+    /// None: only at this master's first start.
+    pub bootstrap: Option<bool>,
     /// A restore or recovery accepts metadata whose time is ahead of this machine's clock.
     pub trust_clock: bool,
     /// The default replication factor, which a file may override. Decided at the first start of a cluster.
@@ -126,8 +127,7 @@ struct File {
     cluster_key_file: PathBuf,
     #[serde(default)]
     tls: bool,
-    #[serde(default)]
-    authentication: Authentication,
+    authentication: Option<Authentication>,
     certificate_lifetime_s: Option<u64>,
     renew_expired: Option<bool>,
     #[serde(default)]
@@ -275,7 +275,7 @@ impl Config {
             renew_expired: true,
             peers: BTreeMap::new(),
             join: false,
-            bootstrap: true,
+            bootstrap: Some(true),
             trust_clock: false,
             replicas: replicas(),
             chunk_size: chunk_size().get(),
@@ -434,7 +434,7 @@ impl Config {
         }
 
         // Otherwise the list only gives addresses, and an existing group may have any size.
-        let forms_cluster = self.bootstrap && !self.join;
+        let forms_cluster = self.bootstrap != Some(false) && !self.join;
         if forms_cluster && self.peers.len().is_multiple_of(2) {
             return fail(format!(
                 "{} masters survive no more failures than {}: use 1, 3, 5 or 7",
@@ -483,14 +483,14 @@ impl File {
             key,
             key_file: Some(self.cluster_key_file).filter(|path| path.is_file()),
             tls: self.tls,
-            authentication: self.authentication,
+            authentication: self.authentication.unwrap_or_default(),
             renew_expired: self.renew_expired.unwrap_or(true),
             certificate_lifetime: Duration::from_secs(
                 self.certificate_lifetime_s.unwrap_or(CERTIFICATE_LIFETIME_S),
             ),
             peers,
             join: self.join,
-            bootstrap: self.bootstrap.unwrap_or(true),
+            bootstrap: self.bootstrap,
             trust_clock: false,
             replicas: self.replicas,
             chunk_size: self.chunk_size.get(),
@@ -529,6 +529,14 @@ impl File {
             storage: Storage::Disk,
         };
         config.validate()?;
+
+        if self.authentication.is_none() && !address::is_loopback(&config.listen) {
+            return Err(ConfigError(format!(
+                "{} is a network address: add `authentication = \"required\"`, or `authentication = \"off\"` to \
+                 let anyone who reaches it act as root, as in a cluster that has no credentials yet",
+                config.listen
+            )));
+        }
         Ok(config)
     }
 }
@@ -637,6 +645,18 @@ mod tests {
         assert!(error.contains("missing field `listen`"), "{error}");
         let error = check(&LEAST.replace("127.0.0.1", "0.0.0.0")).map(|_| ()).expect_err("unreachable");
         assert!(error.contains("advertise is missing"), "{error}");
+    }
+
+    #[test]
+    fn a_network_address_needs_a_choice_of_authentication() {
+        let exposed = LEAST.replace("127.0.0.1", "10.0.0.1");
+        for extra in ["", "tls = true"] {
+            let error = check(&format!("{exposed}{extra}")).map(|_| ()).expect_err("open");
+            assert!(error.contains("`authentication = \"off\"`"), "{error}");
+        }
+        for mode in ["off", "optional", "required"] {
+            assert!(check(&format!("{exposed}authentication = '{mode}'")).is_ok(), "{mode}");
+        }
     }
 
     #[test]

@@ -28,6 +28,7 @@ pub mod chunks;
 mod common_settings;
 pub mod config;
 pub mod encryption;
+mod first_start;
 mod fsck;
 mod history;
 mod key_files;
@@ -98,6 +99,7 @@ async fn begin(env: Env, config: Config) -> Result<Master, StartError> {
         StartError::Failed(format!("cannot determine the address of {}: {error}", config.listen))
     })?;
     let address = advertised(&config, &bound);
+    record_start(&env, &config).await?;
     let node = raft::Node::start(env.clone(), raft_config(&config, &address)).await?;
     if let Err(error) = leader::keyring::check_at_start(&keys, &node).await {
         node.shutdown().await;
@@ -183,6 +185,17 @@ async fn begin(env: Env, config: Config) -> Result<Master, StartError> {
     Ok(Master { master, metrics: supervisor, address, leader, trends, server, stop: Some(stop) })
 }
 
+async fn record_start(env: &Env, config: &Config) -> Result<(), StartError> {
+    // A simulated master has no machine.
+    if !env.threads {
+        return Ok(());
+    }
+
+    let config = config.clone();
+    let recorded = env.blocking(move || Ok(first_start::record(&config))).await;
+    recorded.map_err(|error| StartError::Failed(error.to_string()))?
+}
+
 async fn listen(env: &Env, address: &str) -> Result<Box<dyn Listener>, StartError> {
     env.net.listen(address).await.map_err(|error| {
         let why = if error.kind() == std::io::ErrorKind::AddrInUse {
@@ -215,7 +228,7 @@ fn raft_config(config: &Config, address: &str) -> RaftConfig {
         address: address.to_owned(),
         peers,
         join: config.join,
-        bootstrap: config.bootstrap,
+        bootstrap: config.bootstrap.unwrap_or(false),
         dir: config.data.clone(),
         cluster_id: config.key.cluster_id(),
         key: config.key.clone(),

@@ -1,6 +1,6 @@
 //! Network addresses (`host:port`) as written in settings and on command lines.
 
-use std::net::SocketAddrV6;
+use std::net::{IpAddr, SocketAddrV6};
 
 /// The default ports of a master and of a chunk daemon.
 pub const MASTER_PORT: u16 = 7100;
@@ -33,6 +33,25 @@ pub fn port(address: &str) -> Option<u16> {
     if good { port.parse().ok() } else { None }
 }
 
+/// The IP address in `host` or `host:port`. None: the host is a name other than `localhost`.
+#[must_use]
+pub fn ip(address: &str) -> Option<IpAddr> {
+    let host = port(address).and(address.rsplit_once(':')).map_or(address, |(host, _)| host);
+    if host.eq_ignore_ascii_case("localhost") {
+        return Some([127, 0, 0, 1].into());
+    }
+
+    let ip: IpAddr = host.trim_matches(['[', ']']).parse().ok()?;
+    Some(ip.to_canonical())
+}
+
+/// Whether only this machine can reach `host` or `host:port`. What a name resolves to can change, so no name
+/// but `localhost` counts.
+#[must_use]
+pub fn is_loopback(address: &str) -> bool {
+    ip(address).is_some_and(|ip| ip.is_loopback())
+}
+
 /// The daemon to name in a read from an address, among the listed addresses and daemons. 0, for any, unless
 /// exactly one has it: after a disk was replaced, the former daemon and its successor may both be listed.
 #[must_use]
@@ -51,6 +70,17 @@ mod tests {
         let addresses = ["a", "b", "b"].map(str::to_owned);
         let named = ["a", "b", "c"].map(|address| node_at(address, addresses.iter().zip(&[1, 2, 3])));
         assert_eq!(named, [1, 0, 0]);
+    }
+
+    #[test]
+    fn wildcards_and_names_are_not_loopback() {
+        for address in ["127.0.1.1:1", "localhost:1", "localhost", "[::1]:1", "[::1]", "[::ffff:127.0.0.1]:1"]
+        {
+            assert!(is_loopback(address), "{address}");
+        }
+        for address in ["0.0.0.0:1", "[::]:1", "*:1", "10.0.0.1:1", "m:1", "127.0.0.1.example.net:1", ""] {
+            assert!(!is_loopback(address), "{address}");
+        }
     }
 
     #[test]

@@ -36,6 +36,8 @@ for name in master chunkd client; do
         s|chunkd-1.example.net:7200|127.0.0.1:$chunkd_port|; s|0.0.0.0:7100|127.0.0.1:$master_port|; s|0.0.0.0:7200|127.0.0.1:$chunkd_port|
         s|^replicas = 3|replicas = 1|" "$etc/$name.toml.example" >"$etc/$name.toml"
 done
+mkdir "$etc/chunkd"
+dfs-master credential chunkd-1 --role chunkd --config "$etc/master.toml" --out "$etc/chunkd/chunkd.credential" >/dev/null
 dfs-master authority --config "$etc/master.toml" >"$etc/authority.pem"
 # Every key that stands in a comment is one the programs know; `peers` and `join` exclude each other, as do the wrapping key's sources.
 (umask 077 && od -An -N32 -tx1 /dev/urandom | tr -d ' \n' >"$etc/wrapping.key")
@@ -57,6 +59,10 @@ sed -i '/^credential = /d' "$WORK/client-full.toml"
 refused 2 "no masters" env -u DFS_MASTERS dfs-mount -o "config=$WORK/client-full.toml" "$MNT"
 
 sed -i "s/^session_ttl_s = .*/session_ttl_s = ${DFS_SESSION_TTL:-$(size 20 7)}/" "$etc/master.toml"
+
+dfs-master credential admin --config "$etc/master.toml" --out "$etc/client.credential" >/dev/null
+sed -i 's/^# credential = /credential = /' "$etc/client.toml"
+export DFS_CREDENTIAL=$etc/client.credential
 
 step "daemons tell systemd when they are ready"
 start() { # NAME COMMAND…: returns when the command says READY=1

@@ -157,6 +157,7 @@ class Daemon:
     def settings(self):
         cluster = self.cluster
         common = f'listen = "{cluster.address[self.name]}:{PORT}"\ncluster_key_file = "{cluster.key}"\n'
+        common += 'authentication = "off"\n'
         if self.name in cluster.chunkds:
             masters = ", ".join(f'"{cluster.address[name]}:{PORT}"' for name in cluster.masters)
             more = f'masters = [{masters}]\ndata = ["{self.data}"]\nhost = "{self.name}"\n{cluster.chunkd_settings}'

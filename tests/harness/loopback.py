@@ -86,8 +86,12 @@ class Cluster(Commands):
         write_settings(self.config(name), values | (changes or {}))
 
     def wipe(self, name):
+        """Replaces a server's machine: a master also loses the record of its first start."""
         assert name not in self.processes, f"{name} is running"
         shutil.rmtree(self.data(name))
+        if name.startswith("master-"):
+            for record in self.key.parent.glob(f"started-*-{name.removeprefix('master-')}"):
+                record.unlink()
 
     # ---- processes ----
 

@@ -179,7 +179,8 @@ class NetworkedCluster:
     def gateway(self):
         """Serves S3 at the address of the next client machine."""
         name = CLIENTS[len(self.mounts + self.gateways)]
-        config = self._configure(name, self._identity(name, "admin") | {"s3": self.address(name)})
+        listener = {"s3": self.address(name), "plain_http": True}
+        config = self._configure(name, self._identity(name, "admin") | listener)
 
         gateway = Node(self, name, [self.programs / "dfs-gateway", "--config", config])
         self.gateways.append(gateway)

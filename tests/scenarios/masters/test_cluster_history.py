@@ -36,6 +36,7 @@ def test_an_empty_master_is_refused_until_its_directory_is_back(cluster, samples
     real_directory = cluster.data("master-1").rename(cluster.home / "real")
     terms = recorded_terms(cluster)
 
+    cluster.configure("master-1", {"bootstrap": True})
     cluster.start("master-1", "chunkd-2")
     cluster.wait_logged("chunkd-1", f"belongs to cluster history {history}, but the master has history")
     cluster.wait_logged("chunkd-2", "holds chunks, but is not registered with this master")

@@ -58,7 +58,7 @@ async fn wait_for_leader(raft: &Raft, dir: &Path) {
             dir = %dir.display(),
             "the data directory is empty, and this master waits for the leader of its cluster; if its disk \
              is not mounted, mount it and restart; if no master has the data any more, stop this one and run \
-             `dfs-master restore`"
+             `dfs-master restore`; for a new, empty file system, create the file NEW-CLUSTER there and restart"
         );
         sleep(EXPLAIN_EVERY).await;
     }

@@ -1,6 +1,7 @@
-//! The founding marker: the file `NEW-CLUSTER` lets a master with `bootstrap = false` create a file system.
+//! The founding marker: the file `NEW-CLUSTER` lets a master without `bootstrap = true` create a file system.
 //!
-//! `dfs cluster init` puts it into the data directory, so a new or unmounted disk lacks it.
+//! `dfs cluster init` or a master's first start puts it into the data directory, so a new or unmounted disk
+//! lacks it.
 
 use super::files::sync_dir;
 use std::path::Path;
@@ -10,6 +11,12 @@ pub const FILE: &str = "NEW-CLUSTER";
 
 pub fn exists(dir: &Path) -> bool {
     dir.join(FILE).exists()
+}
+
+/// Creates the marker durably.
+pub fn create(dir: &Path) -> io::Result<()> {
+    fs::File::create(dir.join(FILE))?.sync_all()?;
+    sync_dir(dir)
 }
 
 /// Removes the marker durably.

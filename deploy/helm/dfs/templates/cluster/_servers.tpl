@@ -32,7 +32,7 @@
 {{- $program := first . }}
 {{- $own := list "id" "listen" "advertise" "data" "peers" "masters" "host" "bootstrap" "join" }}
 {{- $own = concat $own (list "authentication" "credential" "cluster_key_file" "wrapping_key_file") }}
-{{- $own = concat $own (list "replicas" "encrypt") }}
+{{- $own = concat $own (list "replicas" "encrypt" "plain_http") }}
 {{- $own = concat $own (list "console" "s3" "webdav" "tls_certificate" "tls_key" "telemetry.metrics") -}}
 - {name: DFS_METRICS, value: "0.0.0.0:9700"}
 {{- range $key, $value := last . }}

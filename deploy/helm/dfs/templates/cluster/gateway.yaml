@@ -32,6 +32,9 @@ spec:
             {{- if $values.tlsSecret }}
             - {name: DFS_GATEWAY__TLS_CERTIFICATE, value: /etc/dfs/tls/tls.crt}
             - {name: DFS_GATEWAY__TLS_KEY, value: /etc/dfs/tls/tls.key}
+            {{- else }}
+            # Without TLS the Service is a ClusterIP.
+            - {name: DFS_GATEWAY__PLAIN_HTTP, value: "true"}
             {{- end }}
             {{- include "dfs.settingsEnv" (list "gateway" $values.settings) | nindent 12 }}
           ports:

@@ -1,6 +1,7 @@
 //! The addresses at which the console's user reaches S3 and WebDAV.
 
 use crate::config::{Config, OFF};
+use dfs_proto::address::is_loopback;
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::net::IpAddr;
@@ -16,10 +17,6 @@ pub struct Endpoint {
 
 fn ip_of(host: &str) -> Option<IpAddr> {
     host.trim_matches(['[', ']']).parse().ok()
-}
-
-fn is_loopback(host: &str) -> bool {
-    host == "localhost" || ip_of(host).is_some_and(|ip| ip.is_loopback())
 }
 
 /// `used`: the host by which the caller has reached the console.

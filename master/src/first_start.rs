@@ -1,0 +1,75 @@
+//! The first start: a master whose settings have no `bootstrap` may form a cluster only once.
+//!
+//! An empty data directory is either new, or the mount point of a missing disk. So every master leaves a
+//! *start record* on another disk, beside the cluster key. It gives itself the founding marker only together
+//! with that record. A master that cannot keep a record never does.
+
+use crate::storage::{founding_marker, identity};
+use crate::{Config, StartError};
+use dfs_env::mountinfo;
+use dfs_transport::tls::authority::SPARE_SEEDS_DIR;
+use dfs_transport::tls::private_file::PrivateFile;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::{fs, io};
+
+const RECORD: &[u8] =
+    b"This master has run before, and so creates no file system in an empty data directory.\n";
+
+/// Records this master's start, and lets it form a cluster if it is the first. Blocks.
+pub fn record(config: &Config) -> Result<(), StartError> {
+    let is_empty = !config.data.join("IDENTITY").exists();
+    let may_be_first = is_empty && config.bootstrap.is_none() && !config.join;
+
+    let record = match begin_record(config) {
+        Ok(record) => record,
+        Err(error) if may_be_first && error.kind() != io::ErrorKind::AlreadyExists => {
+            tracing::warn!(%error, "cannot tell a first start from a missing disk: no record can be kept");
+            return Ok(());
+        }
+        // Without a record, the next start on an empty directory gets no marker either.
+        Err(_) => return Ok(()),
+    };
+
+    if !may_be_first {
+        if let Err(error) = record.commit(RECORD) {
+            tracing::warn!(%error, "cannot record this master's start beside the cluster key");
+        }
+        return Ok(());
+    }
+
+    let _lock = identity::lock(&config.data)?;
+    identity::refuse_foreign(&config.data)?;
+
+    // The marker comes first, so that a first start that fails can be repeated.
+    let recorded = founding_marker::create(&config.data).and_then(|()| record.commit(RECORD));
+    recorded.map_err(|error| StartError::Failed(format!("cannot record the first start: {error}")))
+}
+
+/// Fails with `AlreadyExists` if this master has run before.
+fn begin_record(config: &Config) -> io::Result<PrivateFile> {
+    let key_file =
+        config.key_file.as_ref().ok_or_else(|| io::Error::other("the cluster key is not a file"))?;
+    let name = format!("started-{}-{}", config.key.cluster_id(), config.id);
+    let beside_key = key_file.with_file_name(&name);
+
+    // The systemd unit may write only this directory there.
+    let spare_dir = key_file.with_file_name(SPARE_SEEDS_DIR);
+    let path = if spare_dir.is_dir() && !beside_key.exists() { spare_dir.join(name) } else { beside_key };
+
+    if is_in_memory(&path) && !is_in_memory(&config.data) {
+        return Err(io::Error::other("the cluster key's directory does not outlast a reboot"));
+    }
+    PrivateFile::create(&path)
+}
+
+/// Whether a path is on a tmpfs, or would be if it existed.
+fn is_in_memory(path: &Path) -> bool {
+    let path = std::path::absolute(path).unwrap_or_default();
+    let Some(nearest) = path.ancestors().find_map(|ancestor| ancestor.metadata().ok()) else { return false };
+    let device = (libc::major(nearest.dev()), libc::minor(nearest.dev()));
+
+    let table = fs::read(mountinfo::OWN).unwrap_or_default();
+    mountinfo::entries(&table)
+        .any(|mount| mount.device == device && matches!(mount.fs_type, b"tmpfs" | b"ramfs"))
+}
