@@ -27,8 +27,10 @@ if [[ -s $installed && -n $key ]] && ! cmp -s "$key" "$installed"; then
 fi
 for program in dfs-master dfs-chunkd dfs-mount dfs; do
     [[ -x $bin/$program ]] || { echo "install.sh: $bin/$program is missing: run cargo build --release first" >&2; exit 1; }
-    install -Dm755 "$bin/$program" "$prefix/usr/bin/$program"
 done
+[[ -n $prefix ]] || "$here/check-upgrade" "$bin" dfs-master dfs-chunkd dfs-gateway
+install -Dm755 -t "$prefix/usr/bin" "$bin"/{dfs-master,dfs-chunkd,dfs-mount,dfs}
+install -Dm755 -t "$prefix/usr/lib/dfs" "$here/check-upgrade"
 install -d "$prefix/usr/sbin"
 # What mount(8) and umount(8) call for the type fuse.dfs; dfs-mount knows by its name what is wanted.
 ln -sf ../bin/dfs-mount "$prefix/usr/sbin/mount.fuse.dfs"
