@@ -585,6 +585,13 @@ impl ControlStream {
                 self.store.0.dirs.allow_headroom(ChunkId(headroom.chunk));
                 return Ok(v1::OrderDone::default());
             }
+            Some(Op::Verify(v1::VerifyOrder { chunk, committed: committed @ 1.., skips_data })) => {
+                return self
+                    .store
+                    .verify_committed(ChunkId(chunk), committed, !skips_data)
+                    .await
+                    .map(response);
+            }
             Some(Op::Verify(verify)) => return self.store.verify(ChunkId(verify.chunk)).await.map(response),
             None => {
                 return Err(FsError::new(

@@ -105,6 +105,10 @@ fn refused(done: v1::OrderDone) -> ErrorCode {
     FsError::from(done.failure.expect("refused")).code
 }
 
+fn verify(chunk: u64) -> v1::order::Op {
+    v1::order::Op::Verify(v1::VerifyOrder { chunk, ..Default::default() })
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hello_report_heartbeats_and_orders() {
     use v1::order::Op;
@@ -218,7 +222,7 @@ async fn a_daemon_whose_disks_take_nothing_follows_a_new_leader_and_is_read() {
 
     let mut client = Client::connect(&daemon).await;
     assert!(client.read(7, 0, 100).await.expect("reads go on") == payload(0, 100));
-    assert_eq!(attached.order(2, Op::Verify(v1::VerifyOrder { chunk: 7 })).await.failure, None);
+    assert_eq!(attached.order(2, verify(7)).await.failure, None);
 
     // After a restart it may not know that the first leader was replaced: nothing is done on the order of the
     // second.
@@ -317,7 +321,7 @@ async fn replicas_that_are_damaged_in_different_places_make_a_whole_one() {
     for offset in [0, 100_000, 200_000, 300_000] {
         assert!(client.read(7, offset, 100_000).await.expect("whole") == payload(offset, 100_000));
     }
-    assert_eq!(third_master.order(1, Op::Verify(v1::VerifyOrder { chunk: 7 })).await.failure, None);
+    assert_eq!(third_master.order(1, verify(7)).await.failure, None);
 
     // The daemons report corrupt replicas to their master.
     let damage_report = loop {
@@ -331,12 +335,12 @@ async fn replicas_that_are_damaged_in_different_places_make_a_whole_one() {
         "{damage_report:?}"
     );
 
-    let verified = first_master.order(1, Op::Verify(v1::VerifyOrder { chunk: 7 })).await;
+    let verified = first_master.order(1, verify(7)).await;
     assert_eq!(refused(verified), ErrorCode::ErrorCorrupt);
     // One replica is rebuilt in place from its own good records and those of the other.
     let done = first_master.order(1, copy(7, &[&second], true)).await;
     assert_eq!((done.failure, done.length), (None, 400_000));
-    assert_eq!(first_master.order(1, Op::Verify(v1::VerifyOrder { chunk: 7 })).await.failure, None);
+    assert_eq!(first_master.order(1, verify(7)).await.failure, None);
     assert!(first.store().report().iter().all(|found| !found.damaged));
     assert_eq!(chunk_files(&dir.path().join("d0")).len(), 1, "nothing is left over");
 
@@ -412,7 +416,7 @@ async fn daemons_rewrite_a_chunk_independently_from_good_replicas_with_equal_res
         let mut client = Client::connect(daemon).await;
         assert!(client.read(20, 0, 170_020).await.expect("whole") == expected);
     }
-    assert_eq!(third_master.order(1, Op::Verify(v1::VerifyOrder { chunk: 20 })).await.failure, None);
+    assert_eq!(third_master.order(1, verify(20)).await.failure, None);
 
     // The master hears of it also if it did not wait for it.
     while !third_master.reported.iter().any(|found| found.chunk == 20 && found.sealed) {

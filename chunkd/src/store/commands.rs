@@ -114,6 +114,8 @@ impl Chunk {
                     });
                 }
 
+                self.checked_read(|| self.open_by_name(&state, state.position))?;
+
                 // A start may have found the footer in the page cache of a process that was killed before its
                 // sync.
                 self.sync()?;

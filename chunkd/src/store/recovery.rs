@@ -151,7 +151,7 @@ pub fn rebuild_index(file: &dyn DiskFile, chunk: ChunkId, length: u64) -> io::Re
     Ok((scan.length == length).then_some(scan.index))
 }
 
-/// Why a sealed file failed its verification.
+/// Why a file failed its verification.
 #[derive(Debug, thiserror::Error)]
 pub enum VerifyError {
     #[error(transparent)]
@@ -203,6 +203,19 @@ pub fn verify(file: &dyn DiskFile, chunk: ChunkId) -> Result<(u64, u32), VerifyE
     };
 
     if fits { Ok((scan.length, scan.digest)) } else { Err(VerifyError::WrongFooter) }
+}
+
+/// Reads the records of a file that is not sealed, up to the end of `last`.
+///
+/// # Errors
+/// One of them is damaged, or the disk fails.
+pub fn verify_up_to(file: &dyn DiskFile, chunk: ChunkId, last: &Entry) -> Result<(), VerifyError> {
+    let mut scan = Scan::new(file, chunk, last.end_position());
+    scan.run()?;
+    if scan.length != last.end() {
+        return Err(VerifyError::DamagedRecord { offset: scan.length, position: scan.position });
+    }
+    Ok(())
 }
 
 fn sealed(capacity: ByteLen, trailer: &Trailer, file_len: u64) -> Found {

@@ -4,12 +4,14 @@
 //! It records corruption as a read does. The next report names the replica, and the leader re-replicates it.
 
 use super::Store;
-use super::chunk::{Chunk, Phase};
+use super::chunk::{Chunk, ChunkState, Phase};
 use super::commands::CommandOutcome;
 use super::recovery;
+use dfs_env::DiskFile;
 use dfs_env::disk::OpenMode;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::{ChunkId, FsResult};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -47,6 +49,60 @@ impl Chunk {
             Err(cause) => Err(self.error(ErrorCode::ErrorCorrupt, cause)),
         }
     }
+
+    /// Checks that the file has the first `committed` bytes of a chunk that may be open, and with `deep`
+    /// verifies them. Appends continue meanwhile, beyond those bytes. Blocks.
+    ///
+    /// # Errors
+    /// ERROR_NO_CHUNK; ERROR_RANGE when fewer bytes are here; ERROR_CORRUPT; what the disk says.
+    fn verify_committed(&self, committed: u64, deep: bool) -> FsResult<CommandOutcome> {
+        // One look at both: a seal changes both.
+        let (state, last) = {
+            let state = self.state.lock();
+            let last = self.index.lock().iter().find(|entry| entry.end() >= committed).copied();
+            (state.clone(), last)
+        };
+
+        if state.phase == Phase::Sealed && deep {
+            return self.verify();
+        }
+        if state.corruption_found {
+            return Err(self.error(ErrorCode::ErrorCorrupt, "damage was found in it"));
+        }
+        if state.length < committed {
+            let text = format_args!("only {} of {committed} bytes are here", state.length);
+            return Err(self.error(ErrorCode::ErrorRange, text));
+        }
+
+        let end = last.map_or(state.position, |last| last.end_position());
+        let file = self.open_by_name(&state, end)?;
+        if deep && let Some(last) = last {
+            let io = |error| self.unreadable(0, &error);
+            file.forget_cached(0..end).map_err(io)?;
+            recovery::verify_up_to(&*file, self.id, &last).map_err(|cause| match cause {
+                recovery::VerifyError::Unreadable(error) => io(error),
+                cause => self.error(ErrorCode::ErrorCorrupt, cause),
+            })?;
+        }
+        Ok(self.settled())
+    }
+
+    /// Opens the file anew, because a descriptor that is kept outlives the file's deletion. Blocks.
+    ///
+    /// # Errors
+    /// ERROR_CORRUPT when it is gone or has fewer than `least` bytes; ERROR_NO_CHUNK; what the disk says.
+    pub(super) fn open_by_name(&self, state: &ChunkState, least: u64) -> FsResult<Arc<dyn DiskFile>> {
+        let Some((_, path)) = &state.place else {
+            return Err(self.error(ErrorCode::ErrorNoChunk, "there is no such chunk here"));
+        };
+
+        let io = |error| self.unreadable(0, &error);
+        let file = self.open_path(state, path, OpenMode::Read)?.map_err(io)?;
+        if file.len().map_err(io)? < least {
+            return Err(self.error(ErrorCode::ErrorCorrupt, "its file is too short"));
+        }
+        Ok(file)
+    }
 }
 
 impl Store {
@@ -57,6 +113,26 @@ impl Store {
     pub async fn verify(&self, id: ChunkId) -> FsResult<CommandOutcome> {
         let chunk = self.existing(id)?;
         self.0.env.blocking(move || Ok(chunk.checked_read(|| chunk.verify()))).await?
+    }
+
+    /// Checks the first `committed` bytes of a chunk that may be open: that they are there, or with `deep` each.
+    ///
+    /// # Errors
+    /// ERROR_NO_CHUNK; ERROR_RANGE when fewer bytes are here; ERROR_CORRUPT; what the disk says.
+    pub async fn verify_committed(
+        &self,
+        id: ChunkId,
+        committed: u64,
+        deep: bool,
+    ) -> FsResult<CommandOutcome> {
+        let chunk = self.existing(id)?;
+        if chunk.report().is_some_and(|found| found.away) {
+            return Err(chunk.error(ErrorCode::ErrorIo, "its disk hangs"));
+        }
+        self.0
+            .env
+            .blocking(move || Ok(chunk.checked_read(|| chunk.verify_committed(committed, deep))))
+            .await?
     }
 
     /// Verifies all chunks, one after the other, so many bytes a second at most; 0: none.

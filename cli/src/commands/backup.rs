@@ -174,7 +174,7 @@ async fn verify(context: &Context, file: Option<&Path>, key: &KeyFile) -> Result
     }
 
     let reply = reply?;
-    let VerifyBackupReply { id, index, files, chunks, missing_chunks, .. } = reply;
+    let VerifyBackupReply { id, index, files, chunks, missing_chunks, unchecked_chunks, .. } = reply;
     let name = file.map_or_else(|| format!("backup {id}"), |path| path.display().to_string());
     if context.output.json {
         context.output.value(&json::BackupVerified::from(&reply))?;
@@ -195,12 +195,22 @@ async fn verify(context: &Context, file: Option<&Path>, key: &KeyFile) -> Result
         ))?;
     }
 
-    if missing_chunks > 0 {
-        return Err(CliError::Failed(format!(
-            "{name}: {missing_chunks} of {chunks} chunks with file data are missing"
-        )));
+    let mut failures = Vec::new();
+    let gone = missing_chunks.saturating_sub(unchecked_chunks);
+    if gone > 0 {
+        failures.push(format!("{gone} of {chunks} chunks with file data are missing"));
     }
-    Ok(())
+    if unchecked_chunks > 0 {
+        failures.push(format!(
+            "{unchecked_chunks} of {chunks} chunks could not be checked: verify again when all chunk \
+             daemons, disks and tiers are back"
+        ));
+    }
+
+    if failures.is_empty() {
+        return Ok(());
+    }
+    Err(CliError::Failed(format!("{name}: {}", failures.join("; "))))
 }
 
 async fn release(context: &Context, ids: Vec<u64>, all: bool, key: &KeyFile) -> Result {

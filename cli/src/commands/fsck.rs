@@ -87,21 +87,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
 
     let mut failures = Vec::new();
     if !problems.is_empty() {
-        let count = problems.len();
-        let names_files = problems.iter().any(|line| names_lost_file(line));
-        let advice = if names_files && away > 0 {
-            "the files named above may have lost data: check again when the unavailable chunk daemons are \
-             back, before you restore or remove any"
-        } else if names_files {
-            "the files named above have lost data: bring back their chunk daemons or disks, \
-             or restore or remove the files"
-        } else if repair {
-            "they could not be repaired, or their repair is still running"
-        } else {
-            "corrupt or missing replicas are re-replicated if a good one remains; for faults in the \
-             metadata, run `dfs fsck --repair`; for tiers and hosts, see `dfs status`"
-        };
-        failures.push(format!("{count} problems; {advice}"));
+        failures.push(format!("{} problems; {}", problems.len(), advice(&last, repair)));
     }
 
     if lacking > 0 {
@@ -125,8 +111,22 @@ pub async fn run(context: &Context, args: Args) -> Result {
     }
 }
 
-/// Whether a problem is a file with lost data. Released masters send problems only as text, so this reads
-/// it. The result selects a hint, and affects neither the exit status nor the JSON.
-fn names_lost_file(problem: &str) -> bool {
-    problem.starts_with("file ") && problem.contains(" lost ")
+/// What to do about the problems. It suggests a removal only if everything has answered.
+fn advice(last: &FsckReply, repair: bool) -> &'static str {
+    let is_complete = last.away == 0 && last.unchecked_files == 0;
+
+    if last.lost_files > 0 && is_complete {
+        "the files named above have lost data: bring back their chunk daemons or disks, \
+         or restore or remove the files"
+    } else if last.lost_files > 0 {
+        "some files named above may have lost data: check again when all chunk daemons and tiers are back"
+    } else if last.unchecked_files > 0 {
+        "the files named above could not be checked: check again when their chunk daemons, disks or tiers \
+         are back"
+    } else if repair {
+        "they could not be repaired, or their repair is still running"
+    } else {
+        "corrupt or missing replicas are re-replicated if a good one remains; for faults in the \
+         metadata, run `dfs fsck --repair`; for tiers and hosts, see `dfs status`"
+    }
 }

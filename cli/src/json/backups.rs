@@ -71,9 +71,11 @@ pub struct BackupVerified {
     pub chunks: u64,
     /// How many of those were not found.
     pub missing_chunks: u64,
+    /// How many of `missing_chunks` may be on a chunk daemon, on a disk or in a tier that is unavailable.
+    pub unchecked_chunks: u64,
     /// A message for the first of them, and for the chunk daemons that could not be asked.
     pub problems: Vec<String>,
-    /// The paths of up to 100 files with data in missing chunks, as of the backup.
+    /// The paths of up to 100 files with data in chunks that are known to be gone, as of the backup.
     pub damaged_files: Vec<String>,
     /// Whether there are more such files.
     pub more_damaged_files: bool,
@@ -88,6 +90,7 @@ impl From<&v1::VerifyBackupReply> for BackupVerified {
             files: reply.files,
             chunks: reply.chunks,
             missing_chunks: reply.missing_chunks,
+            unchecked_chunks: reply.unchecked_chunks,
             problems: reply.problems.clone(),
             damaged_files: reply
                 .damaged_files

@@ -66,7 +66,7 @@ pub struct Status {
     pub under_replicated: u64,
     /// The chunks with too many replicas.
     pub surplus: u64,
-    /// The chunks with file data for which repair has no source.
+    /// The chunks with file data that no chunk daemon has, not even one that is down.
     pub lost_chunks: u64,
     /// The chunks without a replica on a live chunk daemon.
     pub unavailable_chunks: u64,

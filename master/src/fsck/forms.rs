@@ -1,8 +1,8 @@
 //! The check of erasure-coded and tiered chunks. It follows that of their local files, whose faults are
 //! recorded by then.
 
-use super::lost_files::Lost;
-use super::{AT_ONCE, Replies, read_chunks, report};
+use super::lost_files::{Loss, Lost};
+use super::{AT_ONCE, Replies, lacks_disk, read_chunks, report};
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::stripe::Stripe;
 use crate::chunks::tiers::health;
@@ -59,7 +59,7 @@ async fn check_chunk(
     manager: &ChunkManager,
     chunk: ChunkState,
     deep: bool,
-) -> (Option<String>, Option<(ChunkId, bool)>) {
+) -> (Option<String>, Option<(ChunkId, Loss)>) {
     let id = ChunkId(chunk.chunk);
     let objects = check_objects(manager, &chunk, deep).await;
     // Its data may have moved meanwhile.
@@ -83,8 +83,9 @@ async fn check_chunk(
 
     if !is_local && objects != Ok(true) {
         let objects_are_unchecked = objects.is_err() && !is_damaged;
-        let may_return = stripe.is_readable_from(|_| true) || objects_are_unchecked;
-        return (problem, Some((id, may_return)));
+        let may_return =
+            stripe.is_readable_from(|_| true) || objects_are_unchecked || is_on_absent_disk(manager, &stripe);
+        return (problem, Some((id, if may_return { Loss::Unchecked } else { Loss::Certain })));
     }
 
     if is_damaged {
@@ -100,6 +101,10 @@ async fn check_chunk(
         problem = Some(format!("chunk {id}: its data could not be authenticated"));
     }
     (problem, None)
+}
+
+fn is_on_absent_disk(manager: &ChunkManager, stripe: &Stripe) -> bool {
+    stripe.members.iter().flat_map(|member| &member.holders).any(|holder| lacks_disk(manager, holder.node))
 }
 
 /// Checks that each object has its full length, or with `deep` every block. False: the chunk is in no tier.

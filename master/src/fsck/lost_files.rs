@@ -5,6 +5,7 @@ use super::PAGE;
 use crate::chunks::manager::ChunkManager;
 use crate::leader::store_failed;
 use crate::state::{self, Kv};
+use dfs_proto::v1::FsckReply;
 use dfs_proto::{ChunkId, FsError, FsResult, InodeNo};
 use std::collections::{BTreeMap, BTreeSet};
 use std::{io, mem};
@@ -12,14 +13,23 @@ use std::{io, mem};
 /// Once this many files are known, further chunks are only counted.
 const FILES_MAX: usize = 1000;
 
+/// What is known of a chunk that could not be read. The worst is last.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Loss {
+    /// A daemon, a disk or a tier that may have it is unavailable.
+    Unchecked,
+    /// All that is left of it is damaged or incomplete.
+    Possible,
+    Certain,
+}
+
 /// The lost data that a check has found.
 #[derive(Default)]
 pub struct Lost {
-    /// Chunks without a complete replica on an available daemon, whose files are not known yet. True: the
-    /// chunk may recover when a daemon or its disk returns.
-    pub chunks: BTreeMap<ChunkId, bool>,
+    /// Chunks without a complete replica on an available daemon, whose files are not known yet.
+    pub chunks: BTreeMap<ChunkId, Loss>,
     /// Each with its worst chunk.
-    files: BTreeMap<InodeNo, (ChunkId, bool)>,
+    files: BTreeMap<InodeNo, (ChunkId, Loss)>,
     /// The chunks that may have further files.
     incomplete: u64,
 }
@@ -40,15 +50,27 @@ impl Lost {
         Ok(())
     }
 
-    /// The lines of the report.
-    pub async fn report(self, manager: &ChunkManager) -> FsResult<Vec<String>> {
+    /// The lines of the report. It counts their files in `reply`.
+    pub async fn report(self, manager: &ChunkManager, reply: &mut FsckReply) -> FsResult<Vec<String>> {
         let kv = manager.kv();
-        let lines = manager.leader.master.env.blocking(move || describe(&*kv, self.find_files(&*kv)?)).await;
-        lines.map_err(|error| unreadable(&error))
+        let resolve = move || {
+            let lost = self.find_files(&*kv)?;
+            Ok((describe(&*kv, &lost)?, lost))
+        };
+        let (lines, lost) =
+            manager.leader.master.env.blocking(resolve).await.map_err(|error| unreadable(&error))?;
+
+        for (_, loss) in lost.files.into_values() {
+            match loss {
+                Loss::Unchecked => reply.unchecked_files += 1,
+                Loss::Possible | Loss::Certain => reply.lost_files += 1,
+            }
+        }
+        Ok(lines)
     }
 
     fn find_files(mut self, kv: &dyn Kv) -> io::Result<Self> {
-        for (chunk, may_return) in mem::take(&mut self.chunks) {
+        for (chunk, loss) in mem::take(&mut self.chunks) {
             // Data that was synced just before its client was lost is committed or dropped when the chunk is
             // sealed.
             let waiting = state::prepared_in(kv, chunk)?;
@@ -67,9 +89,9 @@ impl Lost {
             self.incomplete += u64::from(found.is_empty() || found.len() >= FILES_MAX);
 
             for ino in found {
-                let worst = self.files.entry(ino).or_insert((chunk, may_return));
-                if !may_return {
-                    *worst = (chunk, false);
+                let worst = self.files.entry(ino).or_insert((chunk, loss));
+                if loss > worst.1 {
+                    *worst = (chunk, loss);
                 }
             }
         }
@@ -77,11 +99,11 @@ impl Lost {
     }
 }
 
-fn describe(kv: &dyn Kv, lost: Lost) -> io::Result<Vec<String>> {
+fn describe(kv: &dyn Kv, lost: &Lost) -> io::Result<Vec<String>> {
     let Lost { files, incomplete, .. } = lost;
     let paths = state::paths(kv, &files.keys().copied().collect())?;
     let mut lines = Vec::with_capacity(files.len() + 1);
-    for (ino, (chunk, may_return)) in files {
+    for (&ino, &(chunk, loss)) in files {
         let path = paths.get(&ino);
         let name = path.map_or_else(String::new, |path| format!(" {:?}", String::from_utf8_lossy(path)));
         let name = match state::attr(kv, ino)? {
@@ -90,11 +112,10 @@ fn describe(kv: &dyn Kv, lost: Lost) -> io::Result<Vec<String>> {
             _ => name,
         };
 
-        let condition = if may_return {
-            format!(
-                "may lack bytes: no available chunk daemon has all of chunk {chunk}; \
-                 they are lost unless one returns"
-            )
+        let condition = if loss == Loss::Unchecked {
+            format!("could not be checked: a chunk daemon, disk or tier with chunk {chunk} is unavailable")
+        } else if loss == Loss::Possible {
+            format!("may lack bytes: no chunk daemon has all of chunk {chunk}")
         } else if state::chunk_state(kv, chunk)?.is_some_and(|state| state.form.is_some()) {
             format!("has lost bytes: too few fragments or objects of chunk {chunk} are left")
         } else {
@@ -103,8 +124,8 @@ fn describe(kv: &dyn Kv, lost: Lost) -> io::Result<Vec<String>> {
         lines.push(format!("file{name} (inode {ino}) {condition}"));
     }
 
-    if incomplete > 0 {
-        lines.push(format!("the file list is incomplete for {incomplete} more lost or unavailable chunks"));
+    if *incomplete > 0 {
+        lines.push(format!("the file list is incomplete for {incomplete} more chunks"));
     }
     Ok(lines)
 }

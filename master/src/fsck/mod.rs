@@ -5,7 +5,8 @@
 //! With `--repair`, commands correct the faults in the state ([`crate::state::Report`]); each verifies its
 //! fault again. The check then repeats, because one correction may expose another fault, and rows that
 //! changed during a check are left to the next one. Finally the check waits until the faulty replicas are
-//! re-replicated. Where no replica is left, it names the affected files instead.
+//! re-replicated. Where no replica is left, it names the affected files instead. Data on a daemon or in a tier
+//! that does not answer is neither sound nor lost: its files are named as not checked.
 
 mod forms;
 mod lost_files;
@@ -13,10 +14,12 @@ mod metadata;
 mod progress;
 mod repair;
 mod scratch;
+mod unsealed;
 
 pub use progress::{CheckJob, Checks};
 
 use crate::chunks::manager::ChunkManager;
+use crate::chunks::nodes::OrderError;
 use crate::chunks::placement::Health;
 use crate::chunks::repair::plan::ReplicaFault;
 use crate::chunks::{self, replicas};
@@ -28,7 +31,7 @@ use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::v1::{ChunkState, FsckReply, VerifyOrder, order};
 use dfs_proto::{ByteLen, ChunkId, FsResult, NodeId};
 use futures::StreamExt;
-use lost_files::Lost;
+use lost_files::{Loss, Lost};
 use progress::{Figures, Turn};
 use std::mem;
 use std::sync::Arc;
@@ -125,7 +128,7 @@ async fn check(
 
     forms::check(manager, deep, replies, &mut reply, &mut lost).await?;
     repair::await_replicas(manager, replies, faulty, &mut reply, &mut lost).await?;
-    let files = lost.report(manager).await?;
+    let files = lost.report(manager, &mut reply).await?;
     report(replies, &mut reply, &files).await?;
 
     reply.done = true;
@@ -154,23 +157,30 @@ async fn check_chunks(
     let mut replicas = Vec::new();
     for chunk in chunks {
         let id = ChunkId(chunk.chunk);
-        if chunk.phase() != Phase::Sealed {
+        let is_sealed = chunk.phase() == Phase::Sealed;
+        if !is_sealed && manager.tasks.is_parked(id) {
             // A file may be waiting for the seal even if the chunk has no committed data.
-            if manager.tasks.is_parked(id) {
-                lost.insert(id, true);
-            }
+            let is_any_away = chunk.nodes.iter().any(|node| is_away(manager, NodeId(*node)));
+            lost.insert(id, if is_any_away { Loss::Unchecked } else { Loss::Possible });
         } else if chunk.form().has_replicas() && replicas::is_needed(manager, chunk) {
-            reply.lacking += u64::from(chunk.nodes.len() < chunk.wanted_replicas as usize);
+            reply.lacking += u64::from(is_sealed && chunk.nodes.len() < chunk.wanted_replicas as usize);
             let length = ByteLen(chunk.committed);
-            replicas.extend(chunk.nodes.iter().map(|node| (id, length, NodeId(*node))));
+            replicas.extend(chunk.nodes.iter().map(|node| (id, length, NodeId(*node), is_sealed)));
             // The chunk counts as lost until a replica is found. A stripe is judged as a whole, afterwards.
-            lost.extend((chunk.form.is_none() && !chunk.is_fragment()).then_some((id, false)));
+            lost.extend((chunk.form.is_none() && !chunk.is_fragment()).then_some((id, Loss::Certain)));
         }
     }
 
     let mut asked = futures::stream::iter(replicas)
-        .map(|(chunk, length, node)| async move {
-            (chunk, length, node, check_replica(manager, chunk, length, node, deep).await)
+        .map(|(chunk, length, node, is_sealed)| async move {
+            let found = if is_away(manager, node) {
+                Replica::Away
+            } else if is_sealed {
+                check_replica(manager, chunk, length, node, deep).await
+            } else {
+                unsealed::check_replica(manager, chunk, length, node, deep).await
+            };
+            (chunk, length, node, found)
         })
         .buffer_unordered(AT_ONCE);
 
@@ -180,17 +190,17 @@ async fn check_chunks(
         figures.replicas.store(reply.replicas, Ordering::Relaxed);
         let may_return = match &found {
             Replica::Away => Some(true),
-            Replica::Faulty(fault, _) if fault.away || fault.missing => Some(fault.away),
+            Replica::Faulty(fault, _) if fault.away || fault.missing => {
+                Some(fault.away || lacks_disk(manager, node))
+            }
             // Other replicas may have the bytes that are corrupt in this one.
             Replica::Whole | Replica::Faulty(..) => None,
         };
 
-        if let Some(may_return) = may_return {
-            if let Some(before) = lost.get_mut(&chunk) {
-                *before |= may_return;
-            }
-        } else {
-            lost.remove(&chunk);
+        match may_return {
+            Some(true) => drop(lost.entry(chunk).and_modify(|loss| *loss = Loss::Unchecked)),
+            Some(false) => {}
+            None => drop(lost.remove(&chunk)),
         }
 
         match found {
@@ -235,6 +245,28 @@ enum Replica {
     Faulty(ReplicaFault, String),
 }
 
+fn is_away(manager: &ChunkManager, node: NodeId) -> bool {
+    !manager.nodes.is_attached(node) || manager.nodes.health(node) == Health::Dead
+}
+
+/// Whether a replica that a daemon misses may be on a disk of it that has failed or is not mounted.
+fn lacks_disk(manager: &ChunkManager, node: NodeId) -> bool {
+    manager.nodes.read_heartbeat(node, |beat| beat.dirs.iter().any(|dir| dir.failed)) == Some(true)
+}
+
+/// Has a daemon read a replica of this length.
+async fn verify(
+    manager: &ChunkManager,
+    node: NodeId,
+    order: VerifyOrder,
+    length: ByteLen,
+) -> Result<(), OrderError> {
+    let wait = Duration::from_millis(COPY_WAIT_MS) + Duration::from_secs(length.get() / SLOWEST_COPY);
+    let op = order::Op::Verify(order);
+    manager.nodes.order(manager.leader.number, node, &op, Instant::now() + wait).await.map(drop)
+}
+
+/// Checks a replica of a sealed chunk.
 async fn check_replica(
     manager: &ChunkManager,
     id: ChunkId,
@@ -242,16 +274,11 @@ async fn check_replica(
     node: NodeId,
     deep: bool,
 ) -> Replica {
-    if !manager.nodes.is_attached(node) || manager.nodes.health(node) == Health::Dead {
-        return Replica::Away;
-    }
-
     let mut whole = replicas::check_replica(manager, id, node).await;
     if whole && deep {
-        let verify = order::Op::Verify(VerifyOrder { chunk: id.get() });
-        let wait = Duration::from_millis(COPY_WAIT_MS) + Duration::from_secs(length.get() / SLOWEST_COPY);
-        let verified = manager.nodes.order(manager.leader.number, node, &verify, Instant::now() + wait).await;
-        whole = replicas::confirms_replica(manager, id, node, verified.map(drop))
+        let order = VerifyOrder { chunk: id.get(), ..VerifyOrder::default() };
+        let verified = verify(manager, node, order, length).await;
+        whole = replicas::confirms_replica(manager, id, node, verified)
             && chunks::reencrypt::is_authentic(manager, id, node).await;
     }
 
@@ -263,24 +290,22 @@ async fn check_replica(
     // The replica may have been dropped or moved, or its daemon may have disconnected, during the check.
     let listed = replicas::read(manager, id).is_some_and(|chunk| chunk.nodes.contains(&node.get()));
     match manager.repairs.faults(id).get(&node) {
-        Some(fault) if listed => {
-            let what = match fault {
-                ReplicaFault { missing: true, .. } => "missing",
-                ReplicaFault { away: true, .. } => "on a stalled disk",
-                ReplicaFault { .. } => "damaged",
-            };
-
-            let whole = replicas::read(manager, id)
-                .filter(ChunkState::is_fragment)
-                .map(|fragment| fragment.fragment_of);
-            let part = whole.map_or_else(
-                || format!("chunk {id}: its replica"),
-                |whole| format!("chunk {whole}: its fragment {id}"),
-            );
-            let problem = format!("{part} on chunk daemon {:016x} is {what}", node.get());
-            Replica::Faulty(*fault, problem)
-        }
+        Some(fault) if listed => Replica::Faulty(*fault, describe(manager, id, node, *fault)),
         Some(_) | None if listed => Replica::Away,
         Some(_) | None => Replica::Whole,
     }
+}
+
+fn describe(manager: &ChunkManager, id: ChunkId, node: NodeId, fault: ReplicaFault) -> String {
+    let what = match fault {
+        ReplicaFault { missing: true, .. } => "missing",
+        ReplicaFault { away: true, .. } => "on a stalled disk",
+        ReplicaFault { .. } => "damaged",
+    };
+
+    let part = match replicas::read(manager, id).filter(ChunkState::is_fragment) {
+        Some(fragment) => format!("chunk {}: its fragment {id}", fragment.fragment_of),
+        None => format!("chunk {id}: its replica"),
+    };
+    format!("{part} on chunk daemon {:016x} is {what}", node.get())
 }

@@ -1,13 +1,13 @@
 //! Repair mode, `dfs fsck --repair`: proposes corrections of the state and waits for faulty replicas to be
 //! replaced.
 
-use super::lost_files::Lost;
+use super::lost_files::{Loss, Lost};
 use super::progress::Figures;
-use super::{PROBLEMS_AT_ONCE, Replies, metadata, report, send};
+use super::{PROBLEMS_AT_ONCE, Replies, metadata, report, send, unsealed};
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::repair::{self, transfer_timeout};
 use crate::chunks::replicas;
-use crate::chunks::stripe::Stripe;
+use crate::chunks::stripe::{Member, Stripe};
 use crate::leader::LeaderResult;
 use crate::namespace::recall_guard::Claim;
 use crate::namespace::state::Namespace;
@@ -157,7 +157,16 @@ impl FaultyReplica {
     fn is_left(&self, manager: &ChunkManager) -> bool {
         let listed =
             replicas::read(manager, self.chunk).is_some_and(|state| state.nodes.contains(&self.node.get()));
-        listed && manager.repairs.faults(self.chunk).contains_key(&self.node)
+        let has_fault = manager.repairs.faults(self.chunk).contains_key(&self.node);
+        listed && (has_fault || unsealed::is_unsealed(manager, self.chunk))
+    }
+
+    /// What it means for the chunk that no connected daemon has a good replica.
+    fn loss(&self, manager: &ChunkManager) -> Loss {
+        let member = Member::of(manager, replicas::read(manager, self.chunk).unwrap_or_default());
+        let is_any_away =
+            member.undamaged().next().is_some() || member.faults.values().any(|fault| fault.away);
+        if is_any_away { Loss::Unchecked } else { Loss::Possible }
     }
 
     /// Whether a connected daemon has a replica of the chunk with no known fault, or it is part of a stripe.
@@ -203,14 +212,14 @@ pub async fn await_replicas(
     let (damaged, unrecoverable): (Vec<_>, Vec<_>) =
         faulty.into_iter().partition(|faulty| faulty.has_others(manager));
     let lost = &mut lost.chunks;
-    lost.extend(unrecoverable.into_iter().map(|faulty| (faulty.chunk, true)));
+    lost.extend(unrecoverable.into_iter().map(|faulty| (faulty.chunk, faulty.loss(manager))));
 
     let stripes =
         damaged.iter().filter_map(|faulty| Stripe::of(manager, &replicas::read(manager, faulty.chunk)?));
     lost.extend(
         stripes
             .filter(Stripe::may_lack_bytes)
-            .map(|stripe| (ChunkId(stripe.chunk.chunk), true))
+            .map(|stripe| (ChunkId(stripe.chunk.chunk), Loss::Possible))
             .filter(|(id, _)| !lost.contains_key(id))
             .collect::<Vec<_>>(),
     );

@@ -133,7 +133,7 @@ fn storage(scrape: &mut Scrape, status: &StatusReply) {
             "Chunks without a replica on a daemon that is up",
             status.unavailable_chunks,
         ),
-        ("cluster_lost_chunks", "Chunks with file data that repair has no source for", status.lost_chunks),
+        ("cluster_lost_chunks", "Chunks with file data that no chunk daemon has", status.lost_chunks),
         ("cluster_damaged_replicas", "Replicas that are corrupt or missing", repair.flawed),
         (
             "cluster_repair_pending_chunks",

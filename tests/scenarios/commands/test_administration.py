@@ -40,6 +40,7 @@ def test_settings_are_read_as_people_type_them(cluster, top):
         ("CHUNKD", {"MASTERS": "a,b", "RACK": "7"}),
     ]:
         keys = {"ADVERTISE": "name", "DATA": f"{cluster.home}/unused", "CLUSTER_KEY_FILE": cluster.key} | more
+        keys["AUTHENTICATION"] = "off"
         variables = {f"DFS_{role}__{key}": value for key, value in keys.items()}
         assert (
             "valid"
@@ -105,9 +106,9 @@ def test_fsck_and_doctor_explain_a_lost_daemon(cluster, top):
     cluster.dfs("node", "drain", "chunkd-2", "--wait")
     cluster.kill("chunkd-1")
     cluster.wait_for(
-        "fsck names the lost file", lambda: '"/source/large"' in cluster.dfs("fsck", check=False).stdout
+        "fsck names the file", lambda: '"/source/large"' in cluster.dfs("fsck", check=False).stdout
     )
-    assert "may have lost data: check again" in cluster.dfs("fsck", check=False).stderr
+    assert "could not be checked: check again" in cluster.dfs("fsck", check=False).stderr
     report = json.loads(cluster.dfs("doctor", "--json", check=False).stdout)
     assert not report["ok"], report
     assert any("start dfs-chunkd" in (check["fix"] or "") for check in report["checks"]), report

@@ -31,15 +31,34 @@ pub struct Findings {
     pub missing: BTreeSet<u64>,
 }
 
+/// The result of the search for a chunk, with the problem.
+enum Search {
+    Found,
+    Missing(String),
+    /// A daemon or a tier that may have it did not answer.
+    Unchecked(String),
+}
+
 /// Counts a chunk.
-fn record(Findings { reply, missing }: &mut Findings, chunk: u64, problem: Option<String>) {
-    if problem.is_some() && missing.len() < MISSING_MAX {
-        missing.insert(chunk);
-    }
+fn record(Findings { reply, missing }: &mut Findings, chunk: u64, search: Search) {
     reply.chunks += 1;
-    reply.missing_chunks += u64::from(problem.is_some());
+    let problem = match search {
+        Search::Found => return,
+        Search::Missing(problem) => {
+            if missing.len() < MISSING_MAX {
+                missing.insert(chunk);
+            }
+            problem
+        }
+        Search::Unchecked(cause) => {
+            reply.unchecked_chunks += 1;
+            format!("it could not be checked: {cause}")
+        }
+    };
+
+    reply.missing_chunks += 1;
     if reply.problems.len() < PROBLEMS_MAX {
-        reply.problems.extend(problem.map(|problem| format!("chunk {}: {problem}", ChunkId(chunk))));
+        reply.problems.push(format!("chunk {}: {problem}", ChunkId(chunk)));
     }
 }
 
@@ -54,7 +73,8 @@ pub async fn check(backups: &Backups, source: Source) -> FsResult<Findings> {
     while let Some((page, rest)) = pages.read(env).await? {
         let VerifyBackupReply { chunks, missing_chunks, .. } = findings.reply;
         let found = search_daemons(manager, &page.chunks, &mut errors).await;
-        judge_local(&mut findings, &page, &found);
+        let lacks_disks = manager.daemons().iter().any(|daemon| daemon.failed_directories > 0);
+        judge_local(&mut findings, &page, &found, errors.is_empty() && !lacks_disks);
         lacks_local |= findings.reply.missing_chunks > missing_chunks;
         check_tiered(manager, &mut findings, &page).await?;
 
@@ -77,27 +97,43 @@ async fn check_tiered(
     for page in inventory.tiered.chunks(AT_ONCE) {
         let results = join_all(page.iter().map(|chunk| check_objects(manager, &row, chunk))).await;
         for (chunk, result) in page.iter().zip(results) {
-            let problem = result.err().map(|error| format!("an object cannot be read: {}", error.message));
-            record(findings, chunk.chunk, problem);
+            let search = match result {
+                Ok(()) => Search::Found,
+                Err(error) if dfs_bucket::is_damage(&error) => {
+                    Search::Missing(format!("an object cannot be read: {}", error.message))
+                }
+                Err(error) => Search::Unchecked(error.message),
+            };
+            record(findings, chunk.chunk, search);
         }
     }
     Ok(())
 }
 
-fn judge_local(findings: &mut Findings, inventory: &Inventory, found: &BTreeSet<u64>) {
+/// `is_complete`: every daemon has searched all its disks. Any may have a replica that has moved.
+fn judge_local(findings: &mut Findings, inventory: &Inventory, found: &BTreeSet<u64>, is_complete: bool) {
+    let judge = |is_found: bool, problem: &str| {
+        if is_found {
+            Search::Found
+        } else if is_complete {
+            Search::Missing(problem.to_owned())
+        } else {
+            Search::Unchecked(format!("{problem} on the available chunk daemons and disks"))
+        }
+    };
+
     let mut fragments = BTreeSet::new();
     for (&chunk, form) in &inventory.coded {
         let ids: Vec<u64> = form.fragments(ChunkId(chunk)).map(ChunkId::get).collect();
         let present = ids.iter().filter(|id| found.contains(id)).count();
         let needed = form.data as usize;
-        let problem =
-            (present < needed).then(|| format!("{present} of {needed} needed fragments were found"));
-        record(findings, chunk, problem);
+        let problem = format!("{present} of {needed} needed fragments were found");
+        record(findings, chunk, judge(present >= needed, &problem));
         fragments.extend(ids);
     }
 
     for Needed { chunk, .. } in inventory.chunks.iter().filter(|one| !fragments.contains(&one.chunk)) {
-        record(findings, *chunk, (!found.contains(chunk)).then(|| "no replica was found".to_owned()));
+        record(findings, *chunk, judge(found.contains(chunk), "no replica was found"));
     }
 }
 
@@ -191,7 +227,7 @@ mod tests {
 
         for (found, missing) in [(4, 0), (3, 0), (2, 1), (0, 2)] {
             let mut findings = Findings::default();
-            judge_local(&mut findings, &inventory, &ids[..found].iter().copied().collect());
+            judge_local(&mut findings, &inventory, &ids[..found].iter().copied().collect(), true);
             let reply = findings.reply;
             assert_eq!((reply.chunks, reply.missing_chunks), (2, missing), "{found}");
         }

@@ -82,7 +82,7 @@ pub async fn run(
     let restored = restore.finish(&master.env, prepared, true).await.map_err(unusable)?;
 
     let data::Findings { reply, missing } = data::check(backups, source.clone()).await?;
-    let has_more_chunks = reply.missing_chunks > missing.len() as u64;
+    let has_more_chunks = reply.missing_chunks - reply.unchecked_chunks > missing.len() as u64;
     let open = move || source.open("damaged files").map(RowIter::from);
     let damaged = master.env.blocking(move || paths::Damaged::find(open, &missing)).await?;
 

@@ -99,7 +99,7 @@ async fn verify(
     let verified = repair::order_within(
         manager,
         node,
-        &Op::Verify(VerifyOrder { chunk: id.get() }),
+        &Op::Verify(VerifyOrder { chunk: id.get(), ..VerifyOrder::default() }),
         repair::transfer_timeout(length, 0),
     )
     .await?;

@@ -128,7 +128,7 @@ impl<'t> Writer<'t> {
 
         let sealing = self.chunk.nodes().map(|node| async move {
             replicas::close_replica(manager, id, Epoch::FIRST.next(), ByteLen(length), node).await?;
-            let verify = order::Op::Verify(VerifyOrder { chunk: id.get() });
+            let verify = order::Op::Verify(VerifyOrder { chunk: id.get(), ..VerifyOrder::default() });
             repair::order_within(manager, node, &verify, repair::transfer_timeout(length, 0)).await
         });
 

@@ -4,7 +4,7 @@ use crate::chunks::host_loss::Dependence;
 use crate::chunks::nodes::Nodes;
 use crate::chunks::placement::{Candidate, Health, Holder};
 use crate::chunks::replicas;
-use crate::chunks::stripe::Stripe;
+use crate::chunks::stripe::{Member, Stripe};
 use crate::state::write_quorum;
 use dfs_proto::NodeId;
 use dfs_proto::v1::ChunkState;
@@ -25,7 +25,7 @@ pub struct ScanSummary {
     pub surplus: u64,
     /// Chunks that are fenced and not sealed yet.
     pub fenced: u64,
-    /// Sealed chunks with live bytes that repair has no source for.
+    /// Sealed chunks with live bytes that no daemon has, not even one that is down.
     pub lost: u64,
     /// Erasure-coded chunks that depend on one host.
     pub dependence: Dependence,
@@ -64,7 +64,7 @@ pub(super) fn count(scan_summary: &mut ScanSummary, nodes: &Nodes, chunk: &Chunk
         scan_summary.under_replicated += 1;
     }
     scan_summary.surplus += u64::from(chunk.phase() == Phase::Sealed && chunk.nodes.len() > wanted);
-    scan_summary.unavailable += u64::from(chunk.nodes.iter().all(|node| nodes.is_gone(NodeId(*node))));
+    scan_summary.unavailable += u64::from(has_no_daemon(nodes, chunk));
 }
 
 /// Counts a needed chunk that has a form. The status of its tier says whether its objects can be read.
@@ -80,8 +80,23 @@ pub(super) fn count_stripe(scan_summary: &mut ScanSummary, nodes: &Nodes, stripe
     scan_summary.dependence.note(nodes, stripe);
     if stripe.chunk.form().tier == 0 {
         scan_summary.unavailable += u64::from(!stripe.is_readable_from(|holder| !nodes.is_gone(holder.node)));
-        scan_summary.lost += u64::from(stripe.chunk.live > 0 && !stripe.is_readable_from(is_alive));
+        scan_summary.lost += u64::from(stripe.chunk.live > 0 && !stripe.is_readable_from(|_| true));
     }
+}
+
+/// Counts a replicated chunk with live bytes that repair has no source for. It is not lost while a daemon
+/// that is down may have it.
+pub(super) fn count_without_source(scan_summary: &mut ScanSummary, nodes: &Nodes, member: &Member) {
+    if member.sources().next().is_none() {
+        scan_summary.lost += 1;
+    } else if !has_no_daemon(nodes, &member.state) {
+        // Otherwise `count` has counted it.
+        scan_summary.unavailable += 1;
+    }
+}
+
+fn has_no_daemon(nodes: &Nodes, chunk: &ChunkState) -> bool {
+    chunk.nodes.iter().all(|node| nodes.is_gone(NodeId(*node)))
 }
 
 /// Whether an open chunk needs another replica: a holder is dead or draining, or the chunk was allocated

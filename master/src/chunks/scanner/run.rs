@@ -2,14 +2,14 @@
 //! queues.
 
 use super::dead_daemons::DeadDaemons;
-use super::plan::{ScanSummary, count, count_stripe, needs_another};
+use super::plan::{ScanSummary, count, count_stripe, count_without_source, needs_another};
 use crate::chunks::compact::Compactions;
 use crate::chunks::dead_bytes::CutChunks;
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::placement::Candidate;
 use crate::chunks::repair::targets::MoveTargets;
 use crate::chunks::space::ledger::Ledger;
-use crate::chunks::stripe::Stripe;
+use crate::chunks::stripe::{Member, Stripe};
 use crate::chunks::{repair, replicas, write_quorum};
 use crate::leader::job::{BackgroundJob, Progress, Total};
 use crate::leader::store_failed;
@@ -148,8 +148,12 @@ impl ChunkScanner {
                 if let Some(stripe) = Stripe::of(manager, chunk) {
                     count_stripe(&mut scan.summary, &manager.nodes, &stripe);
                     repair::consider_stripe(manager, &stripe, &targets);
-                } else if !repair::consider_state(manager, chunk, &targets) {
-                    scan.summary.lost += u64::from(chunk.live > 0);
+                } else if !repair::consider_state(manager, chunk, &targets) && chunk.live > 0 {
+                    count_without_source(
+                        &mut scan.summary,
+                        &manager.nodes,
+                        &Member::of(manager, chunk.clone()),
+                    );
                 }
                 if chunk.live == 0 && replicas::is_held(manager, id) {
                     scan.summary.held_bytes += chunk.local_bytes(chunk.committed);

@@ -282,8 +282,8 @@ fn warn_of_chunks(
         warnings.push(
             Concern::LostChunks,
             format!(
-                "{} chunks cannot be repaired: their data is lost unless a chunk daemon with a replica \
-             returns; `dfs fsck` names the files",
+                "{} chunks cannot be repaired: their data is lost unless a disk with a replica \
+                 returns; `dfs fsck` names the files",
                 scan_summary.lost
             ),
         );
