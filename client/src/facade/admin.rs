@@ -70,9 +70,16 @@ impl Admin {
     }
 
     /// Drains, undrains or removes a chunk daemon, by its id in [`Admin::status`]. A drain continues in the
-    /// background.
+    /// background. It is refused if it would lower the write quorum of the cluster or of a file.
     pub async fn change_node(&self, node: u64, change: Change) -> FsResult<()> {
         self.call(v1::ChangeNodeRequest { node, change: change.into(), ..Default::default() }).await.map(drop)
+    }
+
+    /// [`Admin::change_node`], also if that lowers a write quorum.
+    pub async fn force_node_change(&self, node: u64, change: Change) -> FsResult<()> {
+        let request =
+            v1::ChangeNodeRequest { node, change: change.into(), force: true, ..Default::default() };
+        self.call(request).await.map(drop)
     }
 
     /// The intrusion alerts, both open and closed.

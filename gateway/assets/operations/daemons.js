@@ -40,16 +40,24 @@ function beginMaintenance({ id, host }) {
 }
 
 /** @param {Daemon} daemon */
+function drain({ id, host }) {
+  const content = [
+    h("p", {}, "Its replicas move to the other chunk daemons, and it gets no new ones."),
+    field("Force it, even if that lowers the write quorum", "force", { type: "checkbox" }),
+  ];
+  return dialog(`Drain ${host}?`, content, "Drain", (fields) => post("drain", { id, ...fields }));
+}
+
+/** @param {Daemon} daemon */
 function actions(daemon) {
-  const { id, host, draining, maintenance } = daemon;
+  const { id, draining, maintenance } = daemon;
   if (draining) return button("Undrain", () => post("undrain", { id }));
 
-  const effect = "Its replicas move to the other chunk daemons, and it gets no new ones.";
   return [
     maintenance
       ? button("End maintenance", () => post("end-maintenance", { id }))
       : button("Maintenance", () => beginMaintenance(daemon)),
-    button("Drain", () => dialog(`Drain ${host}?`, effect, "Drain", () => post("drain", { id }))),
+    button("Drain", () => drain(daemon)),
   ];
 }
 

@@ -62,6 +62,8 @@ pub struct ChunkManager {
 
     /// The registered daemons, with their health and streams.
     pub nodes: Nodes,
+    /// Held while a daemon is drained or removed, so that two such commands cannot lower a quorum together.
+    pub node_change_turn: tokio::sync::Mutex<()>,
     /// The daemons that were not admitted, for `dfs status`.
     pub refusals: Refusals,
     pub(super) placement: Box<dyn Placement>,
@@ -93,6 +95,7 @@ impl ChunkManager {
             leader,
             sessions,
             nodes,
+            node_change_turn: tokio::sync::Mutex::default(),
             refusals: Refusals::default(),
             placement: Box::new(Spread),
             report_turn: Semaphore::new(1),

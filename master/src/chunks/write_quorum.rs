@@ -4,9 +4,9 @@
 use super::manager::ChunkManager;
 use crate::leader::store_failed;
 use crate::state::{self, write_quorum};
-use dfs_proto::limits::LAYOUT_SLICES_MAX;
+use dfs_proto::limits::{LAYOUT_SLICES_MAX, REPLICAS_MAX};
 use dfs_proto::v1::answer::Body;
-use dfs_proto::v1::{self, ErrorCode};
+use dfs_proto::v1::{self, ErrorCode, InodeRow, Kind};
 use dfs_proto::{ChunkId, FsError, FsResult, InodeNo};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -20,6 +20,8 @@ const REMEMBERED: Duration = Duration::from_secs(60);
 const FILES_MAX: usize = 4096;
 /// The most files whose settings one rewrite reads. Beyond that it waits until all replicas can be placed.
 const SOURCE_FILES_MAX: usize = 8192;
+/// Inodes examined at once. They are read in order.
+const INODE_PAGE: usize = 1024;
 
 /// The quorum of a file with this replication factor and this `min_replicas` of its own (0: none).
 pub fn required(manager: &ChunkManager, own: u32, replicas: u32) -> usize {
@@ -30,6 +32,38 @@ pub fn required(manager: &ChunkManager, own: u32, replicas: u32) -> usize {
 /// Whether too few daemons respond to store data with the default policy.
 pub fn daemons_are_away(manager: &ChunkManager) -> bool {
     manager.nodes.too_few_respond(required(manager, 0, manager.leader.replicas))
+}
+
+/// The first file or directory whose writes need more than `left` daemons, and how many they need.
+pub async fn find_above(manager: &ChunkManager, left: usize) -> std::io::Result<Option<(InodeNo, usize)>> {
+    let highest_possible = required(manager, REPLICAS_MAX, REPLICAS_MAX);
+    if left >= highest_possible {
+        return Ok(None);
+    }
+
+    let mut after = Some(InodeNo(0));
+    while let Some(cursor) = after {
+        let page = state::inode_rows(&*manager.kv(), cursor, INODE_PAGE)?;
+        for (ino, row) in &page {
+            if let Some(needed) = own_quorum(manager, row).filter(|needed| *needed > left) {
+                return Ok(Some((*ino, needed)));
+            }
+        }
+
+        after = page.last().map(|(ino, _)| *ino);
+        tokio::task::yield_now().await;
+    }
+    Ok(None)
+}
+
+/// None: the inode has the cluster's policy, has been removed, or takes no data.
+fn own_quorum(manager: &ChunkManager, row: &InodeRow) -> Option<usize> {
+    let attr = row.attr.as_ref()?;
+    let has_policy = attr.min_replicas != 0 || attr.replicas != 0;
+    let takes_data = matches!(attr.kind(), Kind::File | Kind::Dir) && attr.nlink > 0 && !row.trashed;
+
+    let replicas = if attr.replicas == 0 { manager.leader.replicas } else { attr.replicas };
+    (has_policy && takes_data).then(|| required(manager, attr.min_replicas, replicas))
 }
 
 /// Whether `copies` replicas satisfy the own `min_replicas` of every file with data in `sources`. False if

@@ -240,11 +240,20 @@ impl v1::admin_server::Admin for AdminService {
         };
 
         let term = self.authorize_admin(purpose, request.node, request.now_ms, request.proof).await?;
+        let _turn = term.chunks.node_change_turn.lock().await;
+        if change == Change::Remove && !term.chunks.nodes.is_gone(node) {
+            let text = format!("chunk daemon {:016x} is not dead: stop it first", node.get());
+            return Err(Status::failed_precondition(text));
+        }
+
+        if change != Change::Undrain
+            && !request.force
+            && let Some(refusal) = drain::quorum_refusal(&term.chunks, node).await?
+        {
+            return Err(Status::failed_precondition(refusal));
+        }
+
         let op = if change == Change::Remove {
-            if !term.chunks.nodes.is_gone(node) {
-                let text = format!("chunk daemon {:016x} is not dead: stop it first", node.get());
-                return Err(Status::failed_precondition(text));
-            }
             drain::unlist_empty_chunks(&term.chunks, node).await?;
             system::Op::RemoveNode(v1::RemoveNode { node: node.get() })
         } else {

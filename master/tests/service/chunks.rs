@@ -545,7 +545,7 @@ async fn drain(address: &str, node: u64) {
     let now_ms = env.clock.system_ms();
     let challenge = status(address).await.challenge;
     let proof = key().proof("drain node", node, now_ms, challenge).to_vec().into();
-    let request = ChangeNodeRequest { node, change: Change::Drain.into(), now_ms, proof };
+    let request = ChangeNodeRequest { node, change: Change::Drain.into(), now_ms, proof, force: false };
     AdminClient::new(channel).change_node(request).await.expect("it is drained");
 }
 

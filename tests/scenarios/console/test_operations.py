@@ -193,3 +193,19 @@ def test_a_daemon_is_maintained_dies_and_is_drained(site, page):
     go(page, "Audit")
     expect(page.get_by_role("row").filter(has_text=re.compile(r"\bdrain node"))).to_contain_text("admin")
     site.up()
+
+
+def test_a_drain_lowers_the_write_quorum_only_if_forced(site, admin, page):
+    site.dfs("node", "drain", "chunkd-1")
+    go(page, "Cluster")
+    click(row(page, "chunkd-2"), "Drain")
+    box = page.get_by_role("dialog")
+    click(box, "Drain")
+    expect(box).to_contain_text("the write quorum falls from 2 to 1")
+    assert sum(node["draining"] for node in ask(admin, "cluster")["nodes"]) == 1
+
+    box.get_by_role("checkbox").check()
+    submit(page, "Drain")
+    assert sum(node["draining"] for node in ask(admin, "cluster")["nodes"]) == 2
+    for name in ("chunkd-1", "chunkd-2"):
+        site.dfs("node", "undrain", name)

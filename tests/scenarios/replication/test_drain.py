@@ -68,3 +68,28 @@ def test_a_drained_daemon_can_be_removed_as_soon_as_it_is_dead(sandbox):
     cluster.wait_shown("dead, drained")
     cluster.dfs("node", "remove", "chunkd-1")
     cluster.fsck()
+
+
+def test_only_force_lowers_the_write_quorum(sandbox):
+    cluster = Cluster(sandbox, 1, 2).up()
+    refusal = "the write quorum falls from 2 to 1"
+    cluster.refused(1, refusal, "node", "drain", "chunkd-2")
+
+    cluster.kill("chunkd-2")
+    cluster.wait_shown("dead")
+    cluster.refused(1, refusal, "node", "remove", "chunkd-2")
+    assert [node["draining"] for node in cluster.status()["nodes"]] == [False, False]
+
+    cluster.dfs("node", "drain", "chunkd-2", "--force")
+    cluster.dfs("node", "drain", "chunkd-2")
+    cluster.dfs("node", "remove", "chunkd-2")
+
+
+def test_only_force_lowers_the_write_quorum_of_a_directory(sandbox):
+    cluster = Cluster(sandbox).up()
+    cluster.dfs("mkdir", "/strict")
+    cluster.dfs("set", "--min-replicas", 3, "/strict")
+    cluster.refused(1, "falls from 3 to 2", "node", "drain", "chunkd-1")
+
+    cluster.dfs("set", "--min-replicas", 2, "/strict")
+    cluster.dfs("node", "drain", "chunkd-1")

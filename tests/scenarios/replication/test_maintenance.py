@@ -122,7 +122,7 @@ def test_bad_input_a_whole_host_and_drains(sandbox):
     cluster.dfs("node", "drain", "chunkd-1")
     assert not node(cluster, "chunkd-1")["maintenance_s"]
     cluster.refused(1, "is draining", "node", "maintenance", "chunkd-1", "--for", "1m")
-    cluster.dfs("node", "drain", "chunkd-2")
+    cluster.dfs("node", "drain", "chunkd-2", "--force")
     cluster.wait_shown("lowered the write quorum from 2 to 1")
 
 

@@ -36,6 +36,9 @@ pub enum Command {
             value_parser = arguments::seconds::<0, 604_800>
         )]
         wait: Option<u64>,
+        /// Also if that lowers the write quorum of the cluster or of a file
+        #[arg(long)]
+        force: bool,
     },
     /// Use a drained chunk daemon again
     Undrain {
@@ -46,6 +49,9 @@ pub enum Command {
     Remove {
         #[command(flatten)]
         node: Node,
+        /// Also if that lowers the write quorum of the cluster or of a file
+        #[arg(long)]
+        force: bool,
     },
 }
 
@@ -70,19 +76,19 @@ pub async fn run(context: &Context, command: Command) -> Result {
         }
         Command::Maintenance(args) => maintenance::set(context, args).await,
         Command::OkToStop(args) => maintenance::check_stop(context, args).await,
-        Command::Drain { node, wait } => {
-            let number = change_node(context, &node, Change::Drain).await?;
+        Command::Drain { node, wait, force } => {
+            let number = change_node(context, &node, Change::Drain, force).await?;
             if let Some(seconds) = wait {
                 wait_until_empty(context, number, Duration::from_secs(seconds)).await?;
             }
             print_state(context, number, if wait.is_some() { "empty" } else { "draining" })
         }
         Command::Undrain { node } => {
-            let number = change_node(context, &node, Change::Undrain).await?;
+            let number = change_node(context, &node, Change::Undrain, false).await?;
             print_state(context, number, "in use")
         }
-        Command::Remove { node } => {
-            let number = change_node(context, &node, Change::Remove).await?;
+        Command::Remove { node, force } => {
+            let number = change_node(context, &node, Change::Remove, force).await?;
             print_state(context, number, "removed")
         }
     }
@@ -95,10 +101,10 @@ fn print_state(context: &Context, number: u64, state: &'static str) -> Result {
 }
 
 /// Returns the id of the changed daemon.
-async fn change_node(context: &Context, node: &Node, change: Change) -> Result<u64> {
+async fn change_node(context: &Context, node: &Node, change: Change, force: bool) -> Result<u64> {
     let number = names::one_daemon(&context.status().await?.nodes, &node.name)?;
-    let request = ChangeNodeRequest { node: number, change: change.into(), ..Default::default() };
-    context.signing_admin(&node.key)?.call(request).await?;
+    let request = ChangeNodeRequest { node: number, change: change.into(), force, ..Default::default() };
+    context.scanning_admin(&node.key)?.call(request).await?;
     Ok(number)
 }
 

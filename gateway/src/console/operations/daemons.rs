@@ -59,9 +59,23 @@ fn parse_id(id: &str) -> Result<u64, Failure> {
     u64::from_str_radix(id, 16).map_err(|_| Failure::bad_request("id: expected a chunk daemon's number"))
 }
 
-pub async fn drain(user: User, Form(request): Form<DaemonRequest>) -> Reply {
+request! {
+    pub struct DrainRequest {
+        /// The chunk daemon's id, in hexadecimal.
+        id: String,
+        /// Also if that lowers the write quorum of the cluster or of a file.
+        force: bool,
+    }
+}
+
+pub async fn drain(user: User, Form(request): Form<DrainRequest>) -> Reply {
     let node = parse_id(&request.id)?;
-    user.admin()?.change_node(node, Change::Drain).await?;
+    let admin = user.admin()?;
+    if request.force {
+        admin.force_node_change(node, Change::Drain).await?;
+    } else {
+        admin.change_node(node, Change::Drain).await?;
+    }
     Ok(Json(()))
 }
 

@@ -6,17 +6,15 @@ use crate::chunks::placement::min_free_space;
 use crate::chunks::stripe::{self, Member, Stripe};
 use crate::chunks::write_quorum;
 use crate::state;
-use dfs_proto::limits::{NODE_SUSPECT_MS, REPLICAS_MAX};
-use dfs_proto::v1::{CheckStopReply, ChunkState, InodeRow, Kind, NodeStatus};
-use dfs_proto::{ByteLen, ChunkId, InodeNo, NodeId};
+use dfs_proto::limits::NODE_SUSPECT_MS;
+use dfs_proto::v1::{CheckStopReply, ChunkState, NodeStatus};
+use dfs_proto::{ByteLen, ChunkId, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
 /// Chunks examined at once. Each is a random read of the state store.
 const PAGE: usize = 128;
-/// Inodes examined at once. They are read in order.
-const INODE_PAGE: usize = 1024;
 const POLL: Duration = Duration::from_millis(100);
 
 /// What a stop does to a chunk.
@@ -148,40 +146,8 @@ impl Stop<'_> {
             return Ok(Some(format!("a write {}", shortage(usual))));
         }
 
-        let found = self.find_quorum_above(left).await?;
+        let found = write_quorum::find_above(self.manager, left).await?;
         Ok(found.map(|(ino, needed)| format!("the policy of inode {} {}", ino.get(), shortage(needed))))
-    }
-
-    /// The first file or directory whose writes need more than `left` daemons, and how many they need.
-    async fn find_quorum_above(&self, left: usize) -> io::Result<Option<(InodeNo, usize)>> {
-        let highest_possible = write_quorum::required(self.manager, REPLICAS_MAX, REPLICAS_MAX);
-        if left >= highest_possible {
-            return Ok(None);
-        }
-
-        let mut after = Some(InodeNo(0));
-        while let Some(cursor) = after {
-            let page = state::inode_rows(&*self.manager.kv(), cursor, INODE_PAGE)?;
-            for (ino, row) in &page {
-                if let Some(needed) = self.own_quorum(row).filter(|needed| *needed > left) {
-                    return Ok(Some((*ino, needed)));
-                }
-            }
-
-            after = page.last().map(|(ino, _)| *ino);
-            tokio::task::yield_now().await;
-        }
-        Ok(None)
-    }
-
-    /// None: the inode has the cluster's policy, has been removed, or takes no data.
-    fn own_quorum(&self, row: &InodeRow) -> Option<usize> {
-        let attr = row.attr.as_ref()?;
-        let has_policy = attr.min_replicas != 0 || attr.replicas != 0;
-        let takes_data = matches!(attr.kind(), Kind::File | Kind::Dir) && attr.nlink > 0 && !row.trashed;
-
-        let replicas = if attr.replicas == 0 { self.manager.leader.replicas } else { attr.replicas };
-        (has_policy && takes_data).then(|| write_quorum::required(self.manager, attr.min_replicas, replicas))
     }
 
     async fn count_risks(&self) -> io::Result<BTreeMap<Risk, u64>> {

@@ -81,6 +81,32 @@ pub fn quorum_warning(manager: &ChunkManager, daemons: usize) -> Option<String> 
     })
 }
 
+/// The refusal of a drain or a removal that would lower the cluster's write quorum, or that of a file.
+pub async fn quorum_refusal(manager: &ChunkManager, node: NodeId) -> LeaderResult<Option<String>> {
+    let counts = manager.daemons().iter().any(|daemon| daemon.node == node.get() && !daemon.draining);
+    if !counts {
+        return Ok(None);
+    }
+
+    // No quorum is below 1.
+    let left = manager.nodes.registered().saturating_sub(1).max(1);
+    let refusal = |quorum: &str, needed: usize| {
+        format!(
+            "without chunk daemon {:016x}, {quorum} falls from {needed} to {left}: add a chunk daemon first, \
+             or confirm with --force",
+            node.get()
+        )
+    };
+
+    let usual = write_quorum::required(manager, 0, manager.leader.replicas);
+    if left < usual {
+        return Ok(Some(refusal("the write quorum", usual)));
+    }
+
+    let found = write_quorum::find_above(manager, left).await?;
+    Ok(found.map(|(ino, needed)| refusal(&format!("the write quorum of inode {ino}"), needed)))
+}
+
 /// How many chunks list a daemon and have or may get data, and the first of them.
 fn listed_chunks(manager: &ChunkManager, node: NodeId) -> io::Result<(usize, Vec<ChunkState>)> {
     let kv = manager.kv();
