@@ -101,6 +101,7 @@ EXTRA_PACKAGES = {
     "history/versions": {"vim": "vim", "git": "git"},
     "history/wrong_clock": {"faketime": "faketime"},
     "kubernetes/cluster": CONTAINERD,
+    "kubernetes/read_only": {"openssl": "openssl"},
     "masters/second_cluster": {"faketime": "faketime"},
     "mirror": {"git": "git"},
     "space/alert_space": {"faketime": "faketime"},
@@ -123,7 +124,7 @@ CONDA_PACKAGES = {
     ],
 }
 NEED_S3_SERVER = {"backups/verify", "compatibility/json", "compatibility/stored_data", "tier"}
-NEED_S3_SERVER |= {"disk_cache/clusters"}
+NEED_S3_SERVER |= {"defaults/checks", "disk_cache/clusters"}
 CRATES = {
     "posix/pjdfstest": "pjdfstest",
     "posix/fsx": "fsx",

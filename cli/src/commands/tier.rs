@@ -6,13 +6,17 @@ use crate::error::{CliError, print_error};
 use crate::output::table;
 use crate::{Result, arguments, cluster_status, format, json};
 use dfs_env::bucket::BucketOptions;
+use dfs_proto::address;
 use dfs_proto::monitor::status::tier_error;
 use dfs_proto::storage::check_tier_name;
 use dfs_proto::units::parse_bytes;
+use dfs_proto::v1::keys_request;
 use dfs_proto::v1::tier_command::Action;
 use dfs_proto::v1::{
-    BucketConnection, ChangeTierRequest, StatusRequest, StorageStatus, TierCommand, TierSettings, TierStatus,
+    BucketConnection, ChangeTierRequest, KeysRequest, StatusRequest, StorageStatus, TierCommand,
+    TierSettings, TierStatus,
 };
+use std::net::IpAddr;
 use std::time::Duration;
 
 /// How long a backup may take, unless `--timeout` is given.
@@ -80,6 +84,10 @@ pub struct Options {
     /// (default: 24)
     #[arg(long, value_name = "N")]
     backups_kept: Option<u32>,
+    /// Confirm that file data goes to a bucket outside the private network although the cluster is not
+    /// encrypted
+    #[arg(long)]
+    force: bool,
 }
 
 pub async fn run(context: &Context, command: Command) -> Result {
@@ -112,7 +120,7 @@ pub async fn run(context: &Context, command: Command) -> Result {
     };
 
     let mut command = TierCommand { action: action.into(), name: name.clone(), ..TierCommand::default() };
-    if let Some(Options { url, mut bucket, bandwidth, cache, backup_every, backups_kept }) =
+    if let Some(Options { url, mut bucket, bandwidth, cache, backup_every, backups_kept, force }) =
         options.map(|options| *options)
     {
         let tiers = context.status().await?.storage.unwrap_or_default().tiers;
@@ -121,10 +129,13 @@ pub async fn run(context: &Context, command: Command) -> Result {
             .find(|tier| tier.name == name)
             .and_then(|tier| tier.settings)
             .unwrap_or(DEFAULTS);
+        let old_endpoint = old.location.as_ref().map(|known| known.endpoint.clone());
         old.location.into_iter().for_each(|known| bucket.default_to(known));
 
         let (location, keys) = bucket.resolve(&context.env, &url).map_err(CliError::Usage)?;
         let connection = bucket.connection(&context.env, &location).map_err(CliError::Usage)?;
+        let is_new_site =
+            old_endpoint.as_ref() != Some(&location.endpoint) && !is_on_site(&location.endpoint);
         let settings = TierSettings {
             location: Some(location),
             bytes_per_second: bandwidth.unwrap_or(old.bytes_per_second),
@@ -133,6 +144,10 @@ pub async fn run(context: &Context, command: Command) -> Result {
             backups_kept: backups_kept.unwrap_or(old.backups_kept),
         };
         settings.check().map_err(|cause| CliError::Usage(cause.to_owned()))?;
+        if is_new_site && !force {
+            require_encryption(context, &key, &name).await?;
+        }
+
         command.settings = Some(settings);
         command.keys = Some(keys);
         command.connection = (connection != BucketConnection::default()).then_some(connection);
@@ -151,6 +166,30 @@ pub async fn run(context: &Context, command: Command) -> Result {
 
     let line = format!("tier {name} {outcome}");
     context.output.summary(&json::TierChange { name, backup }, &line)
+}
+
+/// Whether an endpoint is a loopback or private address. A name may lead anywhere, and none leads to Amazon.
+fn is_on_site(endpoint: &str) -> bool {
+    let authority = endpoint.split('/').nth(2).unwrap_or_default();
+    match address::ip(authority) {
+        Some(IpAddr::V4(ip)) => ip.is_loopback() || ip.is_private(),
+        Some(IpAddr::V6(ip)) => ip.is_loopback() || ip.is_unique_local(),
+        None => false,
+    }
+}
+
+/// An encrypted cluster uploads no plaintext, not even of its older files.
+async fn require_encryption(context: &Context, key: &KeyFile, name: &str) -> Result {
+    let request = KeysRequest { action: keys_request::Action::List.into(), ..Default::default() };
+    let keys = context.scanning_admin(key)?.call(request).await?;
+    if keys.current != 0 {
+        return Ok(());
+    }
+
+    Err(CliError::Failed(format!(
+        "tier {name}: the cluster is not encrypted, so the bucket's provider could read the files in it: run \
+         `dfs keys enable` first, or confirm with --force"
+    )))
 }
 
 /// Returns the id of a backup that began after `earlier`.
@@ -205,4 +244,21 @@ fn listing(status: &StorageStatus) -> String {
 
     let rows: Vec<_> = status.tiers.iter().map(row).collect();
     table(&["TIER", "BUCKET", "ENDPOINT", ">LOGICAL", ">STORED", "LAST BACKUP", "STATE"], &rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_loopback_and_private_addresses_are_on_site() {
+        for endpoint in
+            ["http://127.0.0.1:9000", "http://localhost", "https://10.1.2.3/s3", "http://[fd00::1]:80"]
+        {
+            assert!(is_on_site(endpoint), "{endpoint}");
+        }
+        for endpoint in ["", "https://s3.example.net", "http://192.0.2.1", "https://10.0.0.1.example.net"] {
+            assert!(!is_on_site(endpoint), "{endpoint}");
+        }
+    }
 }
