@@ -56,7 +56,7 @@ impl Capability {
     }
 
     pub fn is_read_only(&self) -> bool {
-        let has_option = self.options.iter().any(|list| list.split(',').any(|option| option == "ro"));
+        let has_option = self.options.iter().any(|list| list.split(',').any(|option| option.trim() == "ro"));
         has_option || matches!(self.mode, Mode::SingleNodeReaderOnly | Mode::MultiNodeReaderOnly)
     }
 }

@@ -1,4 +1,4 @@
-//! The few calls to Kubernetes that the Jobs make, in their own namespace.
+//! The few calls to Kubernetes: those of the Jobs, in their own namespace, and that of a node's plugin.
 
 use super::error::{Error, Result};
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -8,7 +8,9 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-const SERVER: &str = "https://kubernetes.default.svc";
+/// Kubernetes sets them in every pod. Unlike the Service's name, they need no DNS.
+pub const HOST_VARIABLE: &str = "KUBERNETES_SERVICE_HOST";
+const PORT_VARIABLE: &str = "KUBERNETES_SERVICE_PORT";
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const CORE: &str = "api/v1";
 const APPS: &str = "apis/apps/v1";
@@ -16,6 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub struct Api {
     client: Client,
+    server: String,
     namespace: String,
 }
 
@@ -32,6 +35,13 @@ fn read_account(file: &str) -> Result<String> {
     std::fs::read_to_string(format!("{ACCOUNT}/{file}")).map_err(Error::NoAccount)
 }
 
+fn server() -> Result<String> {
+    let variable = |name| std::env::var(name).map_err(|_| Error::NoVariable(name));
+    let host = variable(HOST_VARIABLE)?;
+    let port = variable(PORT_VARIABLE)?;
+    Ok(if host.contains(':') { format!("https://[{host}]:{port}") } else { format!("https://{host}:{port}") })
+}
+
 fn found(answer: Result<Value>) -> Result<Option<Value>> {
     match answer {
         Err(Error::Refused { status: StatusCode::NOT_FOUND, .. }) => Ok(None),
@@ -43,11 +53,15 @@ impl Api {
     pub fn of_this_pod() -> Result<Self> {
         let authorities = Certificate::from_pem_bundle(read_account("ca.crt")?.as_bytes())?;
         let client = Client::builder().no_proxy().timeout(TIMEOUT).tls_certs_only(authorities).build()?;
-        Ok(Self { client, namespace: read_account("namespace")? })
+        Ok(Self { client, server: server()?, namespace: read_account("namespace")? })
     }
 
     async fn call(&self, method: Method, group: &str, path: &str, body: Option<Value>) -> Result<Value> {
-        let url = format!("{SERVER}/{group}/namespaces/{}/{path}", self.namespace);
+        self.request(method, &format!("{group}/namespaces/{}/{path}", self.namespace), body).await
+    }
+
+    async fn request(&self, method: Method, path: &str, body: Option<Value>) -> Result<Value> {
+        let url = format!("{}/{path}", self.server);
         let format =
             if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
         // kubelet replaces the token while the pod runs.
@@ -65,6 +79,10 @@ impl Api {
 
         let message = answer.unwrap_or_default()["message"].as_str().unwrap_or(path).to_owned();
         Err(Error::Refused { status, message })
+    }
+
+    pub async fn persistent_volume(&self, name: &str) -> Result<Value> {
+        self.request(Method::GET, &format!("{CORE}/persistentvolumes/{name}"), None).await
     }
 
     pub async fn secret(&self, name: &str) -> Result<Option<Secret>> {

@@ -8,6 +8,8 @@ use tonic::Code;
 pub enum Error {
     #[error("this command runs in a pod of the Helm chart, and cannot read its service account: {0}")]
     NoAccount(io::Error),
+    #[error("this command runs in a pod of the Helm chart, and {0} is not set")]
+    NoVariable(&'static str),
     #[error("cannot reach Kubernetes: {}", root_cause(.0))]
     Unreachable(#[from] reqwest::Error),
     #[error("Kubernetes answers {status}: {message}")]

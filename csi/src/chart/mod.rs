@@ -1,7 +1,7 @@
 //! The Jobs of the Helm chart (`docs/operations/helm.md`). They run in a pod, beside the other programs.
 
-mod api;
-mod error;
+pub mod api;
+pub mod error;
 mod plan;
 mod program;
 pub mod roll;

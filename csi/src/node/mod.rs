@@ -3,6 +3,7 @@
 mod group;
 pub mod mounter;
 mod mounts;
+mod persistent_volume;
 mod publishing;
 mod staged;
 mod staging;

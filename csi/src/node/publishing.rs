@@ -1,7 +1,7 @@
 //! Binds a staged volume into a pod, and reports its use.
 
 use super::staged::{Staged, if_exists};
-use super::{Node, mounts};
+use super::{Node, mounts, persistent_volume};
 use crate::capability::Capability;
 use crate::error::{Result, refuse, required};
 use crate::spec as csi;
@@ -56,7 +56,10 @@ impl Node {
             refuse!(Unavailable, "the mount of volume {volume:?} has ended, and is not back yet");
         }
 
-        let is_read_only = request.readonly || capability.is_read_only() || source.is_read_only;
+        let is_read_only = request.readonly
+            || capability.is_read_only()
+            || source.is_read_only
+            || persistent_volume::is_read_only(&target).await?;
         match mounts::find(&target)? {
             Some(bound) if (bound.device, bound.is_read_only) == (source.device, is_read_only) => {
                 return Ok(csi::NodePublishVolumeResponse {});

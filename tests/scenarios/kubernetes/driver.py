@@ -29,8 +29,8 @@ class Driver:
         self.node = self.start_plugin()
         self.start_mounter("mounter")
 
-    def start(self, name, *arguments, has_admin=False):
-        env = os.environ | ({} if has_admin else {"DFS_CREDENTIAL": "", "XDG_CONFIG_HOME": "/nowhere"})
+    def start(self, name, *arguments, has_admin=False, variables=None):
+        env = os.environ | (variables or {}) | ({} if has_admin else {"DFS_CREDENTIAL": "", "XDG_CONFIG_HOME": "/nowhere"})
         with (self.logs / f"{name}.log").open("a") as log:
             self.processes[name] = subprocess.Popen(["dfs-csi", *arguments], stderr=log, env=env, start_new_session=True)
 

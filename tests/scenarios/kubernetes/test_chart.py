@@ -70,7 +70,7 @@ def test_each_pod_has_only_its_own_secret():
 def test_only_the_plugin_and_the_mounter_have_privileges():
     for name, pod in pods(EVERYTHING).items():
         assert pod.get("hostPID", False) == (name == "mounter")
-        assert pod.get("automountServiceAccountToken", True) == (name in ("controller", "set-up", "roll"))
+        assert pod.get("automountServiceAccountToken", True) == (name in ("controller", "node", "set-up", "roll"))
         if name not in ("node", "mounter"):
             assert name == "toolbox" or pod["securityContext"]["runAsNonRoot"]
             assert not any("hostPath" in volume for volume in pod["volumes"])
@@ -92,6 +92,20 @@ def test_only_the_set_up_job_reads_secrets_and_only_by_name():
                 if "secrets" in rule["resources"]:
                     assert (kind, name) == ("Role", "set-up")
                     assert rule["verbs"] == ["create"] or rule["resourceNames"]
+
+
+def test_the_plugin_may_only_read_volumes():
+    assert pods(DRIVER)["node"]["serviceAccountName"] == "dfs-node"
+    [role] = [role for name, role in of_kind(render(DRIVER), "ClusterRole").items() if name.endswith("node")]
+    assert role["rules"] == [{"apiGroups": [""], "resources": ["persistentvolumes"], "verbs": ["get"]}]
+
+
+def test_a_gateway_has_either_a_certificate_or_plain_http():
+    for values, is_plain in [(CLUSTER, True), (f"{CLUSTER},cluster.gateway.tlsSecret=tls", False)]:
+        [container] = pods(values)["gateway"]["containers"]
+        names = {variable["name"] for variable in container["env"]}
+        assert ("DFS_GATEWAY__PLAIN_HTTP" in names) == is_plain
+        assert ("DFS_GATEWAY__TLS_KEY" in names) != is_plain
 
 
 def test_nothing_ends_a_mounter_before_its_successor_is_ready():

@@ -1,4 +1,4 @@
-{{- /* The sidecars use these. The driver itself never calls Kubernetes. */}}
+{{- /* The sidecars use these. The controller itself never calls Kubernetes. */}}
 {{- $self := list . "controller" }}
 {{- include "dfs.account" $self }}
 ---

@@ -12,7 +12,7 @@ spec:
       annotations: {kubectl.kubernetes.io/default-container: plugin}
     spec:
       {{- include "dfs.pod" (list . .Values.node) | nindent 6 }}
-      automountServiceAccountToken: false
+      serviceAccountName: {{ .Release.Name }}-node
       securityContext: {runAsUser: 0, runAsGroup: 0}
       containers:
         - name: plugin
