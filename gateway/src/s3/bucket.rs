@@ -80,9 +80,17 @@ impl Settings {
     }
 
     pub fn set<D: Document>(&mut self, document: Option<&D>) {
-        match document {
-            Some(document) => self.0.insert(D::NAME.to_owned(), format_xml(document)),
-            None => self.0.remove(D::NAME),
+        self.set_text(D::NAME, document.map(format_xml));
+    }
+
+    pub fn text(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(String::as_str)
+    }
+
+    pub fn set_text(&mut self, name: &str, text: Option<String>) {
+        match text {
+            Some(text) => self.0.insert(name.to_owned(), text),
+            None => self.0.remove(name),
         };
     }
 }
@@ -287,10 +295,25 @@ impl Store<'_> {
         document: Option<&D>,
         check: impl Fn(&Bucket) -> Result<()> + Sync,
     ) -> Result<()> {
+        let change = |bucket: &Bucket, settings: &mut Settings| {
+            check(bucket)?;
+            settings.set(document);
+            Ok(())
+        };
+        self.change_settings::<D>(name, change).await
+    }
+
+    /// `change` replaces the document `D`, and what belongs to it.
+    pub async fn change_settings<D: Document>(
+        &self,
+        name: &str,
+        change: impl Fn(&Bucket, &mut Settings) -> Result<()> + Sync,
+    ) -> Result<()> {
         let mut attempts = Attempts::new();
         loop {
             let bucket = self.own_bucket(name).await?;
-            check(&bucket)?;
+            let mut settings = bucket.settings.clone();
+            change(&bucket, &mut settings)?;
 
             // The new file would make rules trusted that another user may have written.
             let rules = dto::BucketLifecycleConfiguration::NAME;
@@ -298,8 +321,6 @@ impl Store<'_> {
                 refuse!(InvalidBucketState, "{OPEN_SETTINGS}");
             }
 
-            let mut settings = bucket.settings.clone();
-            settings.set(document);
             if settings == bucket.settings && !bucket.has_open_settings() {
                 return Ok(());
             }

@@ -10,6 +10,14 @@ const ID_CHARACTERS_MAX: usize = 255;
 const NEWER_VERSIONS_MAX: i32 = 100;
 const DAY_MS: i64 = 86_400_000;
 
+/// Whether a rule says which keys it is for. One that release 0.3.0 has stored without that selects none.
+pub fn has_scope(rule: &dto::LifecycleRule) -> bool {
+    match &rule.filter {
+        Some(filter) => filter.and != Some(dto::LifecycleRuleAndOperator::default()),
+        None => rule.prefix.is_some(),
+    }
+}
+
 /// What a rule's filter sees.
 #[derive(Clone, Copy)]
 pub struct Subject<'s> {
@@ -165,8 +173,8 @@ impl Rules {
                 );
             }
             match (rule.status.as_str(), Rule::parse(rule)?) {
-                (dto::ExpirationStatus::ENABLED, parsed) => rules.push(parsed),
-                (dto::ExpirationStatus::DISABLED, _) => {}
+                (dto::ExpirationStatus::ENABLED, parsed) if has_scope(rule) => rules.push(parsed),
+                (dto::ExpirationStatus::ENABLED | dto::ExpirationStatus::DISABLED, _) => {}
                 _ => refuse!(MalformedXML, "A rule's status is Enabled or Disabled."),
             }
         }
@@ -242,12 +250,18 @@ mod tests {
 
     #[test]
     fn the_earliest_rule_counts_and_ends_at_midnight() {
-        let rules =
-            parse(&[TWO_DAYS, "<ID>soon</ID><Prefix>a</Prefix><Expiration><Days>1</Days></Expiration>"])
-                .unwrap();
+        let soon = "<ID>soon</ID><Prefix>a</Prefix><Expiration><Days>1</Days></Expiration>";
+        let rules = parse(&[&format!("<Filter/>{TWO_DAYS}"), soon]).unwrap();
         let expiry = |key| rules.expiry(Subject { key, content: None }, 500).unwrap();
         assert_eq!([expiry("ab"), expiry("b")], [(2000, "soon"), (3000, "")]);
         assert_eq!(rules.prefixes(), [""]);
+    }
+
+    #[test]
+    fn a_stored_rule_without_a_filter_selects_nothing() {
+        let scoped = format!("<Prefix>a</Prefix>{TWO_DAYS}");
+        let rules = parse(&[TWO_DAYS, &format!("<Filter><And/></Filter>{TWO_DAYS}"), &scoped]).unwrap();
+        assert_eq!(rules.prefixes(), ["a"]);
     }
 
     #[test]
@@ -268,9 +282,10 @@ mod tests {
     fn the_newest_noncurrent_versions_can_be_kept() {
         let periods =
             "<NoncurrentDays>1</NoncurrentDays><NewerNoncurrentVersions>2</NewerNoncurrentVersions>";
-        let rules =
-            parse(&[&format!("<NoncurrentVersionExpiration>{periods}</NoncurrentVersionExpiration>")])
-                .unwrap();
+        let rules = parse(&[&format!(
+            "<Filter/><NoncurrentVersionExpiration>{periods}</NoncurrentVersionExpiration>"
+        )])
+        .unwrap();
         let subject = Subject { key: "a", content: None };
         assert_eq!([1, 2].map(|newer| rules.noncurrent_expiry(subject, 0, newer)), [None, Some(1000)]);
         assert_eq!(rules.expiry(subject, 0), None);
