@@ -50,7 +50,7 @@ impl Target {
         self.style == Style::VirtualHost
     }
 
-    /// The other buckets that the client may mean.
+    /// The buckets that the client may have put into the host name.
     fn rivals(&self, query: &Parameters) -> Vec<&str> {
         let Style::Unknown(host) = &self.style else { return Vec::new() };
         let is_for_buckets = |name: &str| {
@@ -61,7 +61,7 @@ impl Target {
         }
 
         let prefixes = host.match_indices('.').map(|(at, _)| &host[..at]);
-        prefixes.filter(|prefix| *prefix != self.bucket && key::check_name(prefix).is_ok()).collect()
+        prefixes.filter(|prefix| key::check_name(prefix).is_ok()).collect()
     }
 }
 
@@ -123,9 +123,9 @@ mod tests {
         assert_eq!(rivals("app.x.other", "/logs/k", ""), "app app.x");
         assert_eq!(rivals("app.other", "/", "list-type=2"), "app");
 
-        for (host, path) in
-            [("app.other", "/app/k"), ("app.other", "/"), ("s3.test", "/b"), ("10.0.0.1", "/b")]
-        {
+        assert_eq!(rivals("app.other", "/app/k", ""), "app");
+
+        for (host, path) in [("app.other", "/"), ("s3.test", "/b"), ("10.0.0.1", "/b")] {
             assert_eq!(rivals(host, path, "x-id=1"), "", "{host}{path}");
         }
     }
