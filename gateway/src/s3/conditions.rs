@@ -90,6 +90,15 @@ impl Preconditions {
         !has_etags && !has_dates && self.size.is_none() && self.inode.is_none()
     }
 
+    /// A delete marker has no content, so only the wildcard matches it.
+    pub fn check_marker(&self) -> Result<()> {
+        let names_etag = self.if_match.as_deref().is_some_and(|list| list != "*");
+        if names_etag || self.modified_at.is_some() || self.size.is_some() {
+            refuse!(PreconditionFailed);
+        }
+        Ok(())
+    }
+
     fn hold_for(&self, object: &Validators, size: u64) -> bool {
         let is_as_expected = match &self.if_match {
             Some(list) => lists_etag(list, &object.etag),

@@ -3,9 +3,10 @@
 use super::conditions::Validators;
 use super::record::{Content, Record};
 use crate::attributes::Attributes;
-use crate::files::found;
-use dfs_client::{FsResult, Inode};
+use crate::files::{Draft, found};
+use dfs_client::{File, FsResult, Inode};
 use s3s::dto::ETag;
+use std::ops::Range;
 
 /// A file, or a directory that was put as an object.
 #[derive(Clone)]
@@ -13,6 +14,8 @@ pub struct Object {
     pub inode: Inode,
     pub record: Record,
     etag: String,
+    /// The same file in the gateway's own session, if the caller's cannot read it.
+    reader: Option<Inode>,
 }
 
 impl Object {
@@ -22,7 +25,30 @@ impl Object {
             Some(content) => content.etag.clone(),
             None => attributes.etag(&inode).await?,
         };
-        Ok(Self { inode, record, etag })
+        Ok(Self { inode, record, etag, reader: None })
+    }
+
+    pub fn read_through(self, reader: Inode) -> Self {
+        Self { reader: Some(reader), ..self }
+    }
+
+    /// The handle for reading its data and its attributes.
+    pub fn readable(&self) -> &Inode {
+        self.reader.as_ref().unwrap_or(&self.inode)
+    }
+
+    /// Whether the caller's session has the file, and so can copy it by reference.
+    pub fn is_in_session(&self) -> bool {
+        self.reader.is_none()
+    }
+
+    /// `file`: this object, opened for reading.
+    pub async fn append_to(&self, draft: &mut Draft, file: &File, range: Range<u64>) -> FsResult<()> {
+        if self.is_in_session() {
+            draft.append_range(file, range).await
+        } else {
+            draft.append_copy(file, range).await
+        }
     }
 
     /// None: the inode is no object, or has just been removed.
@@ -67,6 +93,11 @@ impl Object {
     /// The header's name and value.
     pub fn checksum(&self) -> Option<&(String, String)> {
         self.record.content.as_ref()?.checksum.as_ref()
+    }
+
+    /// Whether it has had a lock. Only the masters can say if that has ended.
+    pub fn is_locked(&self) -> bool {
+        self.inode.attr().flags & dfs_proto::posix::attr::FLAG_IMMUTABLE != 0
     }
 
     pub fn is_encrypted(&self) -> bool {

@@ -4,10 +4,11 @@
 //! A mount changes a file without knowing of its record. Whatever describes the data is therefore stored with
 //! the file's size and modification time, and is ignored once they differ. Headers and tags stay.
 
+use super::acl::Sharing;
 use super::errors::{Result, refuse};
 use crate::attributes::Attributes;
 use crate::files::{self, Draft};
-use crate::http::{Parameters, text_header};
+use crate::http::Parameters;
 use dfs_client::v1::{Kind, Timestamp};
 use dfs_client::{Attr, FsResult, Inode};
 use hyper::HeaderMap;
@@ -54,6 +55,11 @@ pub struct Record {
     /// S3 has set the file's ACL, which therefore ends with the object.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub granted: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sharing: Option<Sharing>,
+    /// The versions of `dfs set --versions` that S3 shows under another id, or as deleted if that is empty.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub version_ids: BTreeMap<String, String>,
 }
 
 /// What holds only until the file is changed by other means.
@@ -141,7 +147,7 @@ impl Record {
             refuse!(MetadataTooLarge, "An object's metadata may have at most 8 KiB.");
         }
 
-        let tags = Parameters::parse(text_header(headers, "x-amz-tagging").unwrap_or_default()).0;
+        let tags = Parameters::parse(&stored_value(headers, "x-amz-tagging")).0;
         record.set_tags(
             tags.into_iter().map(|(key, value)| (key, String::from_utf8_lossy(&value).into_owned())),
         )?;

@@ -1,7 +1,9 @@
 //! The last step of every response: its request id, and corrections of what the library has written.
 
-use crate::http::{self, Failure, Response, xml_text};
+use super::request::keep_alive::Pending;
+use crate::http::{self, Failure, Response, text_header, xml_text};
 use bytes::Bytes;
+use futures::StreamExt;
 use hyper::{StatusCode, header};
 use s3s::{S3Error, S3Result};
 
@@ -18,17 +20,29 @@ pub fn finish(served: S3Result<Response>) -> Response {
     let request_id = format!("{:016X}", rand::random::<u64>());
     http::set(response.headers_mut(), "x-amz-request-id", &request_id);
 
+    if let Some(pending) = response.extensions_mut().remove::<Pending>() {
+        let pieces = pending.pieces(move |xml| correct(xml, &request_id, None));
+        http::set(response.headers_mut(), header::CONTENT_TYPE, "application/xml");
+        return response.map(|_| http::stream(pieces.map(Ok)));
+    }
+
     // An object's data is a stream, so only the gateway's own documents are in memory.
     if let Some(xml) = response.body().bytes().filter(|body| body.starts_with(b"<")) {
         http::set(response.headers_mut(), header::CONTENT_TYPE, "application/xml");
-        *response.body_mut() = correct(xml_text::make_valid(xml), &request_id).into();
+        let range = text_header(response.headers(), header::CONTENT_RANGE);
+        let object_size = range.and_then(|range| range.strip_prefix("bytes */"));
+        *response.body_mut() = correct(xml, &request_id, object_size).into();
     }
     response
 }
 
-fn correct(xml: Bytes, request_id: &str) -> Bytes {
+/// `object_size`: of an object that lacks the requested range. Amazon's CRT knows an empty one by that.
+fn correct(xml: Bytes, request_id: &str, object_size: Option<&str>) -> Bytes {
+    let xml = xml_text::make_valid(xml);
     if let Some(open) = xml.strip_suffix(b"</Error>") {
-        return [open, format!("<RequestId>{request_id}</RequestId></Error>").as_bytes()].concat().into();
+        let size = object_size.map(|size| format!("<ActualObjectSize>{size}</ActualObjectSize>"));
+        let end = format!("{}<RequestId>{request_id}</RequestId></Error>", size.unwrap_or_default());
+        return [open, end.as_bytes()].concat().into();
     }
 
     // Only this call has its ETag without quotes.

@@ -1,6 +1,7 @@
 //! The supported calls. The library answers every other with NotImplemented.
 
 use super::Store;
+use super::request::keep_alive;
 use crate::Gateway;
 use crate::tenants::Tenant;
 use s3s::{S3, S3Request, S3Response, S3Result, dto};
@@ -26,6 +27,7 @@ macro_rules! calls {
     (
         messages { $($plain:ident: $input:ident => $output:ident,)* }
         with_headers { $($full:ident: $request:ident => $response:ident,)* }
+        slow { $($slow:ident: $order:ident => $result:ident,)* }
     ) => {
         #[async_trait::async_trait]
         impl S3 for Service {
@@ -35,6 +37,11 @@ macro_rules! calls {
 
             $(async fn $full(&self, call: S3Request<dto::$request>) -> S3Result<S3Response<dto::$response>> {
                 Ok(self.store().await?.$full(call).await?)
+            })*
+
+            $(async fn $slow(&self, call: S3Request<dto::$order>) -> S3Result<S3Response<dto::$result>> {
+                let service = self.clone();
+                keep_alive::run(|promise| async move { service.store().await?.$slow(call, promise).await }).await
             })*
         }
     };
@@ -77,7 +84,6 @@ calls! {
         list_objects: ListObjectsInput => ListObjectsOutput,
         list_objects_v2: ListObjectsV2Input => ListObjectsV2Output,
         list_object_versions: ListObjectVersionsInput => ListObjectVersionsOutput,
-        delete_objects: DeleteObjectsInput => DeleteObjectsOutput,
         get_object_acl: GetObjectAclInput => GetObjectAclOutput,
         get_object_attributes: GetObjectAttributesInput => GetObjectAttributesOutput,
         get_object_legal_hold: GetObjectLegalHoldInput => GetObjectLegalHoldOutput,
@@ -97,11 +103,14 @@ calls! {
         get_object: GetObjectInput => GetObjectOutput,
         head_object: HeadObjectInput => HeadObjectOutput,
         put_object: PutObjectInput => PutObjectOutput,
-        copy_object: CopyObjectInput => CopyObjectOutput,
         delete_object: DeleteObjectInput => DeleteObjectOutput,
         put_object_acl: PutObjectAclInput => PutObjectAclOutput,
         create_multipart_upload: CreateMultipartUploadInput => CreateMultipartUploadOutput,
         upload_part: UploadPartInput => UploadPartOutput,
+    }
+    slow {
+        copy_object: CopyObjectInput => CopyObjectOutput,
+        delete_objects: DeleteObjectsInput => DeleteObjectsOutput,
         upload_part_copy: UploadPartCopyInput => UploadPartCopyOutput,
         complete_multipart_upload: CompleteMultipartUploadInput => CompleteMultipartUploadOutput,
     }

@@ -82,6 +82,11 @@ impl Slot<'_> {
         &self.path.as_bytes()[..self.path.rfind('/').unwrap_or(0)]
     }
 
+    /// The names of the directories between the bucket and [`Slot::deepest_dir`], with that one.
+    pub fn dir_names(&self) -> Vec<&str> {
+        self.key.split_inclusive('/').filter_map(|part| part.strip_suffix('/')).collect()
+    }
+
     /// Lets one of a tenant's requests at a time change a key, so that only gateways and mounts race.
     pub async fn wait_for_turn(&self) -> OwnedMutexGuard<()> {
         self.store.tenant.turns.queue(&self.path).lock_owned().await
@@ -96,7 +101,7 @@ impl Slot<'_> {
         Ok(dir)
     }
 
-    async fn resolve(&self) -> FsResult<Inode> {
+    pub async fn resolve(&self) -> FsResult<Inode> {
         let key = self.key.trim_end_matches('/');
         let (prefix, name) = key.rsplit_once('/').unwrap_or(("", key));
         self.resolve_dir(prefix).await?.child(name.as_bytes()).await
@@ -171,7 +176,7 @@ impl Slot<'_> {
     /// Returns [`Slot::deepest_dir`], and creates what is missing below the bucket.
     pub async fn make_dirs(&self) -> Result<Inode> {
         let mut dir = self.bucket.dir.clone();
-        for name in self.key.split_inclusive('/').filter_map(|part| part.strip_suffix('/')) {
+        for name in self.dir_names() {
             dir = match found(dir.child_to_change(name.as_bytes()).await)? {
                 Some(existing) if existing.is_dir() => existing,
                 Some(_) => return Err(Error::FileSystem(ErrorCode::ErrorNotDir.into())),

@@ -114,6 +114,15 @@ class Bucket:
         self.dir = owner.site.top / self.name
         self.create_bucket(**options)
 
+    @classmethod
+    def from_mount(cls, owner, mode=0o755, uid=0, gid=0):
+        """A bucket that `mkdir` has made."""
+        name = f"bucket-{os.urandom(4).hex()}"
+        (owner.site.top / name).mkdir()
+        (owner.site.top / name).chmod(mode)
+        os.chown(owner.site.top / name, uid, gid)
+        return cls(owner, name)
+
     def __getattr__(self, call):
         if call.startswith("_"):
             raise AttributeError(call)

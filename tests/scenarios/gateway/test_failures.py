@@ -6,10 +6,11 @@ from concurrent.futures import ThreadPoolExecutor
 from xml.etree import ElementTree
 
 import pytest
+import urllib3
 
 from harness.basics import MIB, run
 
-from .site import fails
+from .site import Bucket, fails, request
 
 WINDOWS_DATE = """<propertyupdate xmlns="DAV:"><set><prop>
 <Win32LastModifiedTime xmlns="urn:schemas-microsoft-com:">Thu, 01 Jan 1970 00:01:00 GMT</Win32LastModifiedTime>
@@ -17,7 +18,8 @@ WINDOWS_DATE = """<propertyupdate xmlns="DAV:"><set><prop>
 
 
 @pytest.mark.needs("rclone")
-def test_an_unreadable_directory_fails_its_listing(site, ann, bucket):
+def test_an_unreadable_directory_fails_its_listing(site, admin, ann):
+    bucket = Bucket.from_mount(admin)
     bucket.write("photos/one")
     password = run("rclone", "obscure", "--", ann.secret).stdout.strip()
     remote = ["--webdav-url", os.environ["DFS_WEBDAV_URL"], "--webdav-user", ann.key, f"--webdav-pass={password}"]
@@ -41,7 +43,8 @@ def test_control_characters_leave_listings_valid(admin, bucket):
         assert [key.text for key in listing.findall(".//{*}Key")] == ["a%01", "b\r"]
 
 
-def test_a_date_from_windows_is_set_or_refused(admin, ann, bucket):
+def test_a_date_from_windows_is_set_or_refused(admin, ann):
+    bucket = Bucket.from_mount(admin)
     bucket.write("file")
     (bucket.dir / "file").chmod(0o666)
     for user, status in [(ann, b" 403 "), (admin, b" 200 ")]:
@@ -101,3 +104,63 @@ def test_webdav_copies_and_moves_into_the_root(site, admin, bucket):
     assert admin.dav("COPY", f"/{bucket.name}/key", Destination="/copied").status == 201
     assert admin.dav("MOVE", "/copied", Destination="/moved").status == 201
     assert (site.top / "moved").read_bytes() == b"data"
+
+
+def test_tags_of_a_copy_and_of_a_new_bucket_are_stored(admin):
+    tags = [{"Key": "a", "Value": "b"}]
+    bucket = Bucket(admin, CreateBucketConfiguration={"Tags": tags})
+    assert bucket.get_bucket_tagging()["TagSet"] == tags
+
+    bucket.write("key", Tagging="old=1")
+    copy = {"Key": "copy", "CopySource": f"{bucket.name}/key", "Tagging": "a=b"}
+    fails("InvalidRequest", bucket.copy_object, **copy, TaggingDirective="COPY")
+    bucket.copy_object(**copy)
+    assert bucket.get_object_tagging(Key="copy")["TagSet"] == tags
+
+
+def test_a_directory_key_gets_no_acl_of_its_own(bucket):
+    fails("NotImplemented", bucket.write, key="dir/", body=b"", ACL="public-read")
+    assert os.listdir(bucket.dir) == []
+
+
+@pytest.mark.parametrize(
+    ("method", "query", "headers", "body", "status"),
+    [
+        ("PUT", "", {"x-amz-object-lock-retain-until": "2100-01-01T00:00:00Z"}, "", 501),
+        ("PUT", "", {"x-amz-tags": "a=b"}, "", 501),
+        ("PUT", "", {"if-unmodified-since": "2000-01-01"}, "", 400),
+        ("PUT", "?partNumber=1&uploadId={}", {"x-amz-tagging": "a=b"}, "", 501),
+        ("PUT", "?partNumber=1&uploadId={}", {"if-none-match": "*"}, "", 412),
+        ("GET", "?tagging", {"if-match": "other"}, "", 501),
+        ("PUT", "?tagging", {}, "<Tagging><TagSet><tag><Key>a</Key></tag></TagSet></Tagging>", 400),
+    ],
+)
+def test_an_option_is_not_dropped(admin, bucket, method, query, headers, body, status):
+    bucket.write("key")
+    query = query.format(bucket.create_multipart_upload(Key="key")["UploadId"])
+    assert admin.signed(method, f"/{bucket.name}/key{query}", body.encode(), headers).status == status
+    assert bucket.read("key") == b"data"
+
+
+def test_a_misspelt_public_access_block_is_refused(admin, bucket):
+    xml = "<PublicAccessBlockConfiguration><BlockPublicACLs>true</BlockPublicACLs></PublicAccessBlockConfiguration>"
+    assert admin.signed("PUT", f"/{bucket.name}?publicAccessBlock", xml.encode()).status == 400
+
+
+def test_the_condition_of_a_form_holds(admin, bucket):
+    bucket.write("key")
+
+    def post(fields, headers):
+        form = admin.s3.generate_presigned_post(bucket.name, "key", dict(fields), [fields] if fields else [])
+        body, kind = urllib3.encode_multipart_formdata(form["fields"] | {"file": ("name", b"new")})
+        return request("POST", form["url"], body, headers | {"Content-Type": kind}).status
+
+    condition = {"If-None-Match": "*"}
+    assert [post(condition, {}), post({}, condition)] == [412, 501]
+    assert bucket.read("key") == b"data"
+
+
+def test_a_host_name_that_may_hold_the_bucket_is_refused(admin, bucket):
+    host = {"Host": f"{bucket.name}.s3.test"}
+    assert admin.signed("PUT", f"/{bucket.name}/key", b"data", host).status == 400
+    assert bucket.names() == []

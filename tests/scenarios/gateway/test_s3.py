@@ -8,21 +8,28 @@ import os
 import zlib
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
+from xml.etree import ElementTree
 
 import botocore.auth
 import botocore.awsrequest
 import botocore.credentials
 import pytest
+import urllib3
 
 from harness.basics import MIB, ROOT
 
-from .site import HOSTILE, Bucket, fails, request
+from .site import HOSTILE, Bucket, fails, further_gateway, request
 
 KEY = "a b/c+d%20é.txt"
 
 
 def crc32(data):
     return base64.b64encode(zlib.crc32(data).to_bytes(4)).decode()
+
+
+@pytest.fixture
+def bucket(admin):
+    return Bucket.from_mount(admin)
 
 
 @pytest.fixture
@@ -289,7 +296,6 @@ def test_versions_are_listed_and_read(site, admin):
         (id, id == ids[-1]) for id in ids[::-1]
     ], listed
     assert listed[-1]["ETag"] == f'"{hashlib.md5(b"one").hexdigest()}"'
-    fails("NotImplemented", bucket.delete_object, Key="file", VersionId=ids[0])
 
     bucket.put_object(Key="saved", Body=b"four")
     assert admin.dav("MOVE", "/versions/saved", Destination="/versions/file").status == 204
@@ -383,3 +389,82 @@ def test_stored_attributes_of_version_1_are_read(admin):
 
     wanted = '<propfind xmlns="DAV:"><prop><colour xmlns="urn:x"/></prop></propfind>'
     assert b">red<" in admin.dav("PROPFIND", "/formats/file", wanted, Depth="0").data
+
+
+def test_a_refused_range_tells_the_objects_size(admin, bucket):
+    bucket.write("empty", b"")
+    response = admin.signed("GET", f"/{bucket.name}/empty", headers={"Range": "bytes=0-9"})
+    assert (response.status, ElementTree.fromstring(response.data).findtext("ActualObjectSize")) == (416, "0")
+
+
+@pytest.mark.parametrize("order", list(itertools.permutations(range(3))))
+def test_the_versions_of_a_file_are_deleted_in_any_order(site, bucket, order):
+    site.dfs("set", "--versions", "10", f"/{bucket.name}")
+    left = {bucket.write("key", body): body for body in (b"a", b"b", b"c")}
+    ids = list(left)
+    for at in order:
+        assert bucket.versions() == list(left)[::-1]
+        assert [bucket.read("key", VersionId=one) for one in left] == list(left.values())
+        assert (bucket.dir / "key").read_bytes() == list(left.values())[-1]
+        bucket.delete_object(Key="key", VersionId=ids[at])
+        del left[ids[at]]
+    bucket.delete_bucket()
+
+
+def test_deleted_versions_of_a_file_stay_deleted_after_a_put(site, bucket):
+    site.dfs("set", "--versions", "10", f"/{bucket.name}")
+    first, kept, last = [bucket.write("key", body) for body in (b"a", b"b", b"c")]
+    deleted = bucket.delete_objects(Delete={"Objects": [{"Key": "key", "VersionId": one} for one in (last, first)]})
+    assert "Errors" not in deleted
+
+    new = bucket.write("key", b"d")
+    assert bucket.versions() == [new, kept]
+    assert bucket.read("key", VersionId=kept) == b"b"
+
+
+def test_a_user_uploads_in_parts_where_she_can_put(admin, ann):
+    homes = Bucket.from_mount(admin)
+    (homes.dir / "ann").mkdir()
+    os.chown(homes.dir / "ann", 1001, 2000)
+    bucket = homes.through(ann.s3)
+    fails("AccessDenied", bucket.create_multipart_upload, Key="other/key")
+
+    completed, aborted = [bucket.begin_upload(key) for key in ("ann/dir/key", "ann/aborted")]
+    assert len(bucket.list_multipart_uploads()["Uploads"]) == 2
+    bucket.complete_multipart_upload(**completed)
+    bucket.abort_multipart_upload(Key=aborted["Key"], UploadId=aborted["UploadId"])
+    assert (bucket.read("ann/dir/key"), os.listdir(homes.dir)) == (b"part", ["ann"])
+
+
+def test_concurrent_completions_make_one_version(site, admin, bucket):
+    bucket.versioned().write("part", bytes(5 * MIB))
+    upload = {"Key": "key", "UploadId": bucket.create_multipart_upload(Key="key")["UploadId"]}
+    parts = []
+    for number in range(1, 41):
+        copied = bucket.upload_part_copy(**upload, PartNumber=number, CopySource=f"{bucket.name}/part")
+        parts.append({"PartNumber": number, "ETag": copied["CopyPartResult"]["ETag"]})
+
+    def complete(client):
+        return client.complete_multipart_upload(**upload, MultipartUpload={"Parts": parts})["VersionId"]
+
+    with further_gateway(site) as url, ThreadPoolExecutor(4) as pool:
+        answered = set(pool.map(complete, 2 * [bucket, bucket.through(admin.client(url))]))
+    assert list(answered) == bucket.versions(Prefix="key")
+
+
+def test_a_slow_copy_answers_at_once_and_keeps_its_connection_busy(site, admin, bucket):
+    bucket.versioned().write("source", os.urandom(8 * MIB))
+    copy = {"Bucket": bucket.name, "Key": "copy", "CopySource": f"{bucket.name}/source", "ChecksumAlgorithm": "SHA1"}
+    headers = {"x-amz-copy-source": copy["CopySource"], "x-amz-checksum-algorithm": "SHA1"}
+
+    # A new gateway has no cached data, so it waits for the chunk daemon.
+    with further_gateway(site) as url:
+        link = admin.client(url).generate_presigned_url("copy_object", copy)
+        with site.frozen("chunkd-1"):
+            response = urllib3.request("PUT", link, headers=headers, preload_content=False, retries=False, timeout=5)
+            body = response.read(41)
+            assert (response.status, body[-3:]) == (200, b"   ")
+        body += response.read()
+
+    assert ElementTree.fromstring(body).findtext("{*}ETag") == bucket.head_object(Key="copy")["ETag"]
+    assert bucket.versions(Prefix="copy") == [response.headers["x-amz-version-id"]]

@@ -1,5 +1,6 @@
 """S3's versioning, and its lifecycle rules."""
 
+import json
 import os
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -10,6 +11,8 @@ import pytest
 from harness.basics import size, wait_for
 
 from .site import Bucket, User, fails, further_gateway, start_site
+
+SOON = "<Status>Enabled</Status><Expiration><Days>1</Days></Expiration>"
 
 
 @pytest.fixture
@@ -266,3 +269,46 @@ def test_a_jump_of_the_clock_expires_nothing(sandbox):
     with further_gateway(site, upload_expiry_s=1):
         wait_for("the sweep has passed both buckets", lambda: not (due.dir / "key").exists())
     assert (young.dir / "key").exists()
+
+
+@pytest.mark.parametrize(
+    "rules",
+    [
+        f"<Rule>{SOON}</Rule>",
+        f"<Rule><Filter>tmp/</Filter>{SOON}</Rule>",
+        f"<Rule><Filter><And/></Filter>{SOON}</Rule>",
+        f"<Prefix>tmp/</Prefix><Rule><Filter/>{SOON}</Rule>",
+    ],
+)
+def test_a_rule_must_say_what_it_selects(ann, bucket, rules):
+    xml = f"<LifecycleConfiguration>{rules}</LifecycleConfiguration>"
+    assert b"MalformedXML" in ann.signed("PUT", f"/{bucket.name}?lifecycle", xml.encode()).data
+    fails("NoSuchLifecycleConfiguration", bucket.get_bucket_lifecycle_configuration)
+
+
+def test_a_stored_rule_without_a_filter_is_disabled(bucket):
+    rules = [{"Status": "Enabled", "Prefix": prefix, "Expiration": {"Days": 1}} for prefix in ("all", "tmp/")]
+    bucket.put_bucket_lifecycle_configuration(LifecycleConfiguration={"Rules": rules})
+    attribute = (bucket.dir / ".dfs-upload-settings", "user.s3.bucket.v1")
+    settings = json.loads(os.getxattr(*attribute))
+    settings["lifecycle"] = settings["lifecycle"].replace("<Prefix>all</Prefix>", "")
+    os.setxattr(*attribute, json.dumps(settings).encode())
+
+    assert ["Expiration" in bucket.put_object(Key=key) for key in ("kept", "tmp/a")] == [False, True]
+    assert [rule["Status"] for rule in bucket.get_bucket_lifecycle_configuration()["Rules"]] == ["Disabled", "Enabled"]
+
+
+def test_the_minimum_size_for_transitions_reads_back(bucket):
+    name = "TransitionDefaultMinimumObjectSize"
+    rules = {"Rules": [{"Status": "Enabled", "Filter": {}, "Expiration": {"Days": 9}}]}
+    for sent, read in [({name: "varies_by_storage_class"}, "varies_by_storage_class"), ({}, "all_storage_classes_128K")]:
+        bucket.put_bucket_lifecycle_configuration(LifecycleConfiguration=rules, **sent)
+        assert bucket.get_bucket_lifecycle_configuration()[name] == read
+
+
+def test_a_delete_marker_meets_no_condition(bucket):
+    etag = bucket.put_object(Key="key")["ETag"]
+    marker = bucket.delete_object(Key="key")["VersionId"]
+    fails("PreconditionFailed", bucket.delete_object, Key="key", IfMatch=etag)
+    fails("PreconditionFailed", bucket.delete_object, Key="key", VersionId=marker, IfMatch=etag)
+    assert bucket.versions("DeleteMarkers") == [marker]

@@ -1,16 +1,18 @@
 //! ACLs. They are stored as modes and POSIX ACLs, so the masters enforce them, also for mounts and WebDAV.
 //!
-//! Some clients send `private` with every request. It therefore means nothing beyond the default ACL, and a
-//! bucket keeps its modes until its owner sets its ACL ([`directories`]).
+//! A request's grants add to a default ACL from `setfacl`, and `private` takes its place.
 
 mod directories;
+mod exposed;
 mod grants;
 mod posix;
 mod public;
+mod sharing;
 mod users;
 
-pub use grants::WRITE;
+pub use grants::{READ, WRITE};
 pub use posix::{ALL, Access, SEARCH};
+pub use sharing::Sharing;
 pub use users::Users;
 
 use super::Store;
@@ -23,7 +25,7 @@ use crate::files::Draft;
 use crate::http::text_header;
 use dfs_client::Inode;
 use directories::Management;
-use grants::{Grantee, Grants, READ};
+use grants::{Grantee, Grants};
 use hyper::HeaderMap;
 use s3s::{S3Request, S3Response, dto};
 
@@ -42,11 +44,14 @@ pub struct AclRequest {
     /// False for no ACL, and for those that clients send by default.
     is_deliberate: bool,
     is_given: bool,
+    /// It asks that nobody but the owner has access.
+    is_private: bool,
 }
 
 impl AclRequest {
-    pub fn is_given(&self) -> bool {
-        self.is_given
+    /// Whether it takes the place of the permissions that a bucket would have.
+    pub fn is_explicit(&self) -> bool {
+        self.is_deliberate || self.is_private
     }
 
     pub fn is_deliberate(&self) -> bool {
@@ -95,7 +100,9 @@ impl Store<'_> {
         grants.0.retain(|grantee, _| ![Grantee::User(owner), Grantee::User(0)].contains(grantee));
 
         let is_default = matches!(canned, Some("private" | "bucket-owner-full-control"));
-        Ok(AclRequest { grants, is_deliberate: forms > 0 && !is_default, is_given: forms > 0 })
+        let is_given = forms > 0;
+        let is_private = is_given && grants.0.is_empty() && canned != Some("bucket-owner-full-control");
+        Ok(AclRequest { grants, is_deliberate: is_given && !is_default, is_given, is_private })
     }
 
     async fn resolve_grants(
@@ -135,8 +142,19 @@ impl Store<'_> {
         self.read_acl(headers, None, (self.uid(), self.uid())).await
     }
 
-    pub async fn set_new_bucket_acl(&self, bucket: &Bucket, request: &AclRequest) -> Result<()> {
-        self.set_bucket_grants(bucket, &request.grants, false).await
+    /// Creates a bucket's directory. It is private, unless it inherits a default ACL or the request has grants.
+    pub async fn make_bucket_dir(&self, root: &Inode, name: &str, request: &AclRequest) -> Result<()> {
+        if !request.is_explicit() && Management::of(root).await? == Management::Foreign {
+            root.make_dir(name.as_bytes(), 0).await?;
+            return Ok(());
+        }
+
+        let dir = root.make_dir_with_mode(name.as_bytes(), 0o700).await?;
+        directories::manage(&dir).await?;
+        if dir.attr().has_acl || !request.grants.0.is_empty() {
+            Access::of_mode(0o700).with_grants(&request.grants, dir.attr()).store(&dir).await?;
+        }
+        Ok(())
     }
 
     pub async fn has_acl(&self, inode: &Inode, request: &AclRequest) -> Result<bool> {
@@ -173,14 +191,14 @@ impl Store<'_> {
         }
 
         public::screen(&bucket, &mut request.grants)?;
-        self.set_bucket_grants(&bucket, &request.grants, false).await?;
+        self.set_bucket_grants(&bucket, &request.grants).await?;
         self.refresh_archive(&input.bucket).await?;
         Ok(S3Response::new(dto::PutBucketAclOutput {}))
     }
 
     pub async fn get_object_acl(&self, input: dto::GetObjectAclInput) -> Result<dto::GetObjectAclOutput> {
-        let bucket = self.bucket(&input.bucket).await?;
-        let selected = self.select(&bucket, &input.key, input.version_id.as_deref()).await?;
+        let (_, selected) =
+            self.select_to_read(&input.bucket, &input.key, input.version_id.as_deref()).await?;
         let (owner, grants) = self.describe_acl(&selected.object.inode).await?;
         Ok(dto::GetObjectAclOutput { grants, owner, ..Default::default() })
     }
@@ -208,23 +226,32 @@ impl Store<'_> {
             // An ACL of its own would govern the keys below it.
             refuse!(NotImplemented, "A key that ends with '/' has the ACL of its bucket.");
         }
-        self.open_for_object_grants(&bucket, &request.grants).await?;
+        slot.check_reachable(&request.grants).await?;
 
         // A document lists all grants, also those that came from the default ACL.
-        let base =
-            if document.is_some() { private() } else { slot.default_access().await?.unwrap_or_else(private) };
-        let is_closed = slot.is_behind_closed_dir().await?;
+        let mut base = private();
+        if document.is_none() && !request.is_private {
+            base = slot.default_access().await?.unwrap_or(base).within(&Access::load(first).await?, true);
+        }
+        let sharing = slot.sharing(&request.grants);
+        let granted =
+            |object: &Object| Record { granted: true, sharing: sharing.clone(), ..object.record.clone() };
+
         if let Some(twin) = &copies.twin {
+            let is_closed = slot.is_behind_closed_dir().await?;
             let access = if is_closed {
                 private()
             } else {
                 base.clone().with_grants(&request.grants, twin.inode.attr())
             };
-            access.store(&twin.inode).await?;
+            access.store_sealed(&twin.inode).await?;
+            if !twin.is_locked() {
+                granted(twin).store(&twin.inode).await?;
+            }
         }
         if let Some(visible) = &copies.visible {
             base.with_grants(&request.grants, visible.inode.attr()).store(&visible.inode).await?;
-            Record { granted: true, ..visible.record.clone() }.store(&visible.inode).await?;
+            granted(visible).store(&visible.inode).await?;
         }
         Ok(S3Response::new(dto::PutObjectAclOutput::default()))
     }
@@ -241,7 +268,23 @@ impl Slot<'_> {
         Ok(Access::load_default(dir.as_ref().unwrap_or(&self.bucket.dir)).await?.map(Access::for_file))
     }
 
-    /// Gives a draft its owner and its permissions. Returns whether it has grants from S3.
+    /// Refuses an ACL that this key cannot get.
+    pub async fn check_acl(&self, request: &AclRequest) -> Result<()> {
+        if !request.is_deliberate {
+            return Ok(());
+        }
+        if !self.is_dir() {
+            return self.check_reachable(&request.grants).await;
+        }
+
+        // An ACL of its own would govern the keys below it.
+        if !self.store.has_acl(&self.bucket.dir, request).await? {
+            refuse!(NotImplemented, "A key that ends with '/' has the ACL of its bucket.");
+        }
+        Ok(())
+    }
+
+    /// Gives a draft its owner and its permissions. Returns its grants from S3.
     ///
     /// As on a mount, replacing a file needs the permission to write it, and keeps its permissions. In a
     /// managed bucket the bucket's ACL decides, and no object inherits permissions.
@@ -250,17 +293,18 @@ impl Slot<'_> {
         draft: &Draft,
         old: Option<&Object>,
         request: &AclRequest,
-    ) -> Result<bool> {
-        // Tools that upload a tree send the files' ACL with its directories. Those have no content to read.
+    ) -> Result<Option<Sharing>> {
+        self.check_acl(request).await?;
         if self.is_dir() {
-            return Ok(false);
+            return Ok(None);
         }
 
         // The upload may have begun before the bucket got its ACL.
         let has_usual_mode = draft.file.stat().await?.mode & 0o777 == crate::files::FILE_MODE;
         let is_managed =
             (has_usual_mode || old.is_some()) && Management::of(&self.bucket.dir).await?.is_managed();
-        let mut resets_acl = request.is_deliberate || is_managed;
+        let resets_acl = request.is_deliberate || is_managed;
+        let mut narrows_acl = request.is_given;
 
         if let Some(old) = old {
             let is_plainly_writable = self.store.owns(&old.inode) && old.inode.attr().mode >> 6 & WRITE != 0;
@@ -270,23 +314,21 @@ impl Slot<'_> {
             draft.file.inode().await?.inherit(&old.inode).await?;
 
             // An upload by another protocol keeps the ACL, and loses the record.
-            let is_public = Access::load(&old.inode).await?.anonymous() != 0;
-            let ends_acl = old.record.granted || request.is_given || is_public;
-            resets_acl |= ends_acl && old.inode.attr().has_acl;
+            narrows_acl |= old.record.granted || Access::load(&old.inode).await?.anonymous() != 0;
         }
-        if !resets_acl && request.grants.0.is_empty() {
-            return Ok(false);
+        if request.is_private {
+            private().store(&draft.file.inode().await?).await?;
+            return Ok(None);
+        }
+        if !resets_acl && !narrows_acl {
+            return Ok(None);
         }
 
-        self.store.open_for_object_grants(self.bucket, &request.grants).await?;
         let file = draft.file.inode().await?;
-        let base = if resets_acl {
-            self.default_access().await?.unwrap_or_else(private)
-        } else {
-            Access::load(&file).await?
-        };
+        let default = self.default_access().await?.unwrap_or_else(private);
+        let base = if resets_acl { default } else { default.within(&Access::load(&file).await?, true) };
         base.with_grants(&request.grants, file.attr()).store(&file).await?;
-        Ok(!request.grants.0.is_empty())
+        Ok(self.sharing(&request.grants))
     }
 }
 

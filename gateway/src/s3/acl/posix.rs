@@ -8,11 +8,15 @@
 
 use super::grants::{Grantee, Grants, READ, WRITE};
 use dfs_client::{Attr, Cred, FsResult, Inode};
-use dfs_proto::posix::acl::{self, Acl, AclEntry, Tag};
+use dfs_proto::posix::acl::{self, Acl, AclEntry, Tag, Verdict};
 use std::collections::BTreeMap;
 
 pub const SEARCH: u32 = 1;
 pub const ALL: u32 = READ | WRITE | SEARCH;
+/// The group of a sealed ACL that stands for others, because no mask applies to their own entry.
+const SEALED_OTHERS: u32 = u32::MAX - 1;
+/// A `chmod` of a sealed file replaces this mask, and so ends the sealed permissions too.
+const SEALED_MASK: u32 = WRITE | SEARCH;
 
 /// What each entry permits under the ACL's mask.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -31,7 +35,8 @@ impl Access {
 
     fn of_acl(acl: &Acl) -> Self {
         let mut access = Self::of_mode(acl.mode());
-        let mask = access.group;
+        let has_seal = acl.entries().iter().any(|entry| (entry.tag, entry.id) == (Tag::Group, SEALED_OTHERS));
+        let mask = if has_seal && access.group == SEALED_MASK { ALL } else { access.group };
         for &AclEntry { tag, perm, id } in acl.entries() {
             match tag {
                 Tag::GroupObj => access.group = perm & mask,
@@ -40,10 +45,27 @@ impl Access {
                 Tag::UserObj | Tag::Mask | Tag::Other => {}
             }
         }
+
+        access.other |= access.groups.remove(&SEALED_OTHERS).unwrap_or(0);
         access
     }
 
     fn to_acl(&self) -> FsResult<Acl> {
+        self.to_masked_acl(None)
+    }
+
+    fn to_sealed_acl(&self) -> FsResult<Acl> {
+        let mut sealed = self.clone();
+        if sealed.clone().map(|permission| permission & !READ) == sealed {
+            return self.to_acl();
+        }
+
+        sealed.groups.insert(SEALED_OTHERS, self.other);
+        sealed.other &= !READ;
+        sealed.to_masked_acl(Some(SEALED_MASK))
+    }
+
+    fn to_masked_acl(&self, mask: Option<u32>) -> FsResult<Acl> {
         let unnamed = |tag, perm| AclEntry { tag, perm, id: u32::MAX };
         let mut entries = vec![unnamed(Tag::UserObj, self.owner), unnamed(Tag::GroupObj, self.group)];
         for (tag, named) in [(Tag::User, &self.users), (Tag::Group, &self.groups)] {
@@ -51,8 +73,8 @@ impl Access {
         }
 
         if !self.users.is_empty() || !self.groups.is_empty() {
-            let mask = entries[1..].iter().fold(0, |mask, entry| mask | entry.perm);
-            entries.push(unnamed(Tag::Mask, mask));
+            let union = entries[1..].iter().fold(0, |union, entry| union | entry.perm);
+            entries.push(unnamed(Tag::Mask, mask.unwrap_or(union)));
         }
         entries.push(unnamed(Tag::Other, self.other));
         entries.sort_by_key(|entry| entry.tag);
@@ -79,6 +101,11 @@ impl Access {
         inode.set_xattr(acl::ACCESS, Some(self.to_acl()?.encode().into())).await
     }
 
+    /// Stores them so that the masters let only the owner read, while [`Access::load`] returns them all.
+    pub async fn store_sealed(&self, file: &Inode) -> FsResult<()> {
+        file.set_xattr(acl::ACCESS, Some(self.to_sealed_acl()?.encode().into())).await
+    }
+
     pub async fn store_default(&self, dir: &Inode) -> FsResult<()> {
         dir.set_xattr(acl::DEFAULT, Some(self.to_acl()?.encode().into())).await
     }
@@ -89,6 +116,27 @@ impl Access {
         for permission in named.chain([&mut self.group, &mut self.other]) {
             *permission = change(*permission);
         }
+        self
+    }
+
+    pub fn permits(&self, user: &Cred, inode: &Attr, wanted: u32) -> bool {
+        self.to_acl().is_ok_and(|acl| acl.check(user, inode, wanted) == Verdict::Granted)
+    }
+
+    /// Takes from all but the owner what `limit` does not give them. `is_same_group`: both files have one group.
+    pub fn within(mut self, limit: &Self, is_same_group: bool) -> Self {
+        for (own, limits) in [(&mut self.users, &limit.users), (&mut self.groups, &limit.groups)] {
+            // An entry can also keep someone from what all others may do.
+            for (&id, _) in limits.iter().filter(|(_, allowed)| self.other & !**allowed != 0) {
+                own.entry(id).or_insert(self.other);
+            }
+            for (id, permission) in own {
+                *permission &= limits.get(id).unwrap_or(&limit.other);
+            }
+        }
+
+        self.group &= if is_same_group { limit.group } else { limit.other };
+        self.other &= limit.other;
         self
     }
 
@@ -155,7 +203,6 @@ impl Access {
 mod tests {
     use super::*;
     use dfs_client::v1::Kind;
-    use dfs_proto::posix::acl::Verdict;
     use proptest::prelude::*;
 
     const OWNER: u32 = 1;
@@ -197,6 +244,33 @@ mod tests {
             // Reading an ACL and putting it back changes nothing.
             prop_assert_eq!(&Access::of_acl(&acl), &access);
             prop_assert_eq!(Access::of_mode(0o600).with_grants(&access.to_grants(&file), &file), access);
+        }
+
+        #[test]
+        fn only_the_owner_reads_a_sealed_file(grants in any_grants()) {
+            let file = inode(Kind::File);
+            let access = Access::of_mode(0o600).with_grants(&grants, &file);
+            let sealed = access.to_sealed_acl().unwrap();
+            prop_assert_eq!(&Access::of_acl(&sealed), &access);
+
+            for (uid, gid) in [(2, 9), (9, OWNER), (9, 3), (9, 9), (Cred::NOBODY, 9)] {
+                let user = Cred { uid, gid, groups: Vec::new() };
+                prop_assert!(sealed.check(&user, &file, READ) != Verdict::Granted);
+            }
+        }
+
+        #[test]
+        fn narrowed_permissions_exceed_neither(own in any_grants(), limit in any_grants()) {
+            let file = inode(Kind::File);
+            let [own, limit] = [own, limit].map(|grants| Access::of_mode(0o600).with_grants(&grants, &file));
+            prop_assert_eq!(&own.clone().within(&own, true), &own);
+
+            let narrowed = own.clone().within(&limit, true);
+            for (uid, gid) in [(2, 9), (9, OWNER), (9, 3), (9, 9)] {
+                let user = Cred { uid, gid, groups: Vec::new() };
+                let [own, limit, narrowed] = [&own, &limit, &narrowed].map(|one| one.permits(&user, &file, READ));
+                prop_assert!(!narrowed || (own && limit));
+            }
         }
     }
 

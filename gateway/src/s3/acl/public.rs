@@ -14,7 +14,7 @@ use dfs_proto::tree::SNAPSHOTS_DIR;
 use hyper::StatusCode;
 use s3s::dto::{self, PublicAccessBlockConfiguration as Block};
 
-fn ignores_public_acls(block: Option<&Block>) -> bool {
+pub(super) fn ignores_public_acls(block: Option<&Block>) -> bool {
     block.is_some_and(|block| block.ignore_public_acls == Some(true))
 }
 
@@ -99,7 +99,7 @@ impl Store<'_> {
         if ignores_public_acls(block) && (access.other != 0 || access.anonymous() != 0) {
             let mut grants = access.to_grants(bucket.dir.attr());
             grants.remove_public();
-            self.set_bucket_grants(&bucket, &grants, true).await?;
+            self.set_bucket_grants(&bucket, &grants).await?;
             self.refresh_archive(&input.bucket).await?;
         }
 

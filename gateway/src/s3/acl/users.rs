@@ -41,9 +41,12 @@ impl Store<'_> {
         }
     }
 
-    /// For `x-amz-expected-bucket-owner`.
+    /// For `x-amz-expected-bucket-owner`. A bucket that does not exist yet would be the caller's.
     pub async fn check_owner(&self, bucket: &str, expected: &str) -> Result<()> {
-        let owner = self.bucket_dir(bucket).await?.attr().uid;
+        let owner = match self.bucket_dir(bucket).await {
+            Err(error) if error.has_code(&s3s::S3ErrorCode::NoSuchBucket) => self.uid(),
+            dir => dir?.attr().uid,
+        };
         if self.users().await?.find(expected) != Some(Grantee::User(owner)) {
             refuse!(AccessDenied, "The bucket has another owner.");
         }

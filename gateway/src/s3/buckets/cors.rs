@@ -153,16 +153,17 @@ pub async fn add_headers(
     http::set(headers, header::VARY, "Origin");
     let Some(question) = question else { return };
 
-    // A tenant has a session only if a request has proved its key.
-    let answer = match caller.tenant() {
-        Some(tenant) if tenant.is_connected() => {
-            let bucket = async { Store::new(&caller.gateway, tenant).await?.bucket(&target.bucket).await };
-            bucket.await.ok().and_then(|bucket| question.answer_for(&bucket))
-        }
-        tenant => {
-            let identity = tenant.map(|tenant| tenant.delegation.identity.id);
-            question.ask_buckets(&caller.gateway, &target.bucket, identity).await.ok().flatten()
-        }
+    // A tenant has a session only if a request has proved its key. An object's grantee cannot load its bucket.
+    let mut bucket = None;
+    if let Some(tenant) = caller.tenant().filter(|tenant| tenant.is_connected()) {
+        bucket = async { Store::new(&caller.gateway, tenant).await?.bucket(&target.bucket).await }.await.ok();
+    }
+
+    let answer = if let Some(bucket) = bucket {
+        question.answer_for(&bucket)
+    } else {
+        let identity = caller.tenant().map(|tenant| tenant.delegation.identity.id);
+        question.ask_buckets(&caller.gateway, &target.bucket, identity).await.ok().flatten()
     };
     headers.extend(answer.unwrap_or_default());
 }

@@ -5,9 +5,10 @@ pub mod cors;
 mod removal;
 
 use super::acl::AclRequest;
-use super::errors::{Result, refuse};
+use super::errors::{Error, Result, refuse};
+use super::request::RawDocument;
 use super::{Store, time};
-use crate::files::{DIR_MODE, found};
+use crate::files::found;
 use crate::sorted_dirs::{children, without_slash};
 use dfs_client::{ErrorCode, Inode};
 use s3s::{S3Request, S3Response, dto};
@@ -66,10 +67,11 @@ impl Store<'_> {
     /// each upload.
     pub async fn create_bucket(
         &self,
-        S3Request { input, headers, .. }: S3Request<dto::CreateBucketInput>,
+        S3Request { input, headers, extensions, .. }: S3Request<dto::CreateBucketInput>,
     ) -> Result<S3Response<dto::CreateBucketOutput>> {
         let name = &input.bucket;
         let acl = self.bucket_acl(&headers).await?;
+        let tagging = configuration::initial_tags(extensions.get::<RawDocument>())?;
         let wants_lock = input.object_lock_enabled_for_bucket == Some(true);
         if wants_lock {
             self.require_lock_grant()?;
@@ -80,6 +82,12 @@ impl Store<'_> {
             && self.make_bucket(&root, name, &acl).await?;
         if !is_new {
             self.check_existing(&root.child(name.as_bytes()).await?, &acl, wants_lock).await?;
+        }
+        if let Some(tagging) = tagging {
+            if !is_new && self.setting(name).await?.as_ref() != Some(&tagging) {
+                refuse!(BucketAlreadyOwnedByYou, "The bucket exists with other tags.");
+            }
+            self.configure(name, Some(&tagging)).await?;
         }
         if wants_lock {
             self.enable_object_lock(name).await?;
@@ -97,28 +105,23 @@ impl Store<'_> {
                 "A new bucket's name has 3 to 63 lowercase letters, digits, dots and hyphens."
             );
         }
-        let inherits_acl = root.attr().has_default_acl;
-        if inherits_acl && acl.is_deliberate() {
-            refuse!(NotImplemented, "New buckets get a default ACL that S3 cannot express: use setfacl.");
-        }
 
-        let umask = if acl.is_given() { 0o077 } else { !DIR_MODE & 0o777 };
-        match root.make_dir(name.as_bytes(), umask).await {
-            Err(error) if error.code == ErrorCode::ErrorExists => return Ok(false),
-            made => made?,
-        };
-        if acl.is_given() && !inherits_acl {
-            self.set_new_bucket_acl(&self.bucket(name).await?, acl).await?;
+        match self.make_bucket_dir(root, name, acl).await {
+            Err(Error::FileSystem(error)) if error.code == ErrorCode::ErrorExists => Ok(false),
+            made => made.map(|()| true),
         }
-        Ok(true)
     }
 
     /// The request must not seem to have had an effect that it has not. An empty bucket still gets Object
     /// Lock, because a first request may have been interrupted.
     async fn check_existing(&self, dir: &Inode, acl: &AclRequest, wants_lock: bool) -> Result<()> {
-        let has_other_acl = acl.is_deliberate() && !self.has_acl(dir, acl).await?;
-        if !dir.is_dir() || has_other_acl || dir.check_writable().await.is_err() {
+        let has_other_acl = acl.is_explicit() && !self.has_acl(dir, acl).await?;
+        if !dir.is_dir() || (has_other_acl && acl.is_deliberate()) || dir.check_writable().await.is_err() {
             refuse!(BucketAlreadyExists);
+        }
+        // Clients that create their bucket before each upload take this code for success.
+        if has_other_acl {
+            refuse!(BucketAlreadyOwnedByYou, "The bucket exists, and is not private.");
         }
         if wants_lock && !dir.is_pinned() && !self.tenant.dirs.names(dir).await?.is_empty() {
             refuse!(BucketAlreadyOwnedByYou, "The bucket exists without Object Lock.");

@@ -5,7 +5,7 @@ use crate::files::{PART_PREFIX, found, is_reserved};
 use crate::s3::Store;
 use crate::s3::bucket::{ARCHIVE_NAME, Bucket, SETTINGS_NAME, Settings};
 use crate::s3::errors::{Result, refuse};
-use crate::s3::multipart::{Staging, is_expired};
+use crate::s3::multipart::is_expired;
 use crate::s3::object::Object;
 use dfs_client::tree::{Page, Walk};
 use dfs_client::v1::DirEntry;
@@ -40,7 +40,7 @@ impl Store<'_> {
 
         let leftovers = self.find_leftovers(&bucket).await?;
         // The caller's unfinished uploads end with the bucket.
-        Staging::new(self.fs, &bucket.dir).expire(0).await?;
+        self.staging(&bucket.dir).expire(0).await?;
 
         match self.remove_bucket(&root, &bucket, &leftovers).await {
             Err(crate::s3::errors::Error::FileSystem(error)) if error.code == ErrorCode::ErrorNotEmpty => {
@@ -65,7 +65,7 @@ impl Store<'_> {
 
     /// Each directory comes before its entries.
     async fn find_leftovers(&self, bucket: &Bucket) -> Result<Vec<Leftover>> {
-        let own_uploads = Staging::new(self.fs, &bucket.dir);
+        let own_uploads = self.staging(&bucket.dir);
         let mut leftovers = Vec::new();
         let mut walk = Walk::of(bucket.dir.clone(), ());
 

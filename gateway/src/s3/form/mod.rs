@@ -11,13 +11,14 @@ use super::errors::{Error, Result, refuse};
 use super::objects::{NewObject, Stored, describe_stored};
 use super::payload::{self, Digests};
 use super::record::{Record, is_stored};
+use super::request::document;
 use super::request::options::check_headers;
 use super::request::target::Target;
 use super::{Store, explain};
 use crate::http::{self, Parameters, Refusal, Request, Response, text_header};
 use crate::tenants::Caller;
 use bytes::Bytes;
-use futures::{Stream, StreamExt, TryStreamExt};
+use futures::{FutureExt, Stream, StreamExt, TryStreamExt};
 use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::{HeaderMap, Method, StatusCode};
 use policy::{Fields, Policy};
@@ -107,18 +108,23 @@ async fn read_fields(request: Request) -> Result<(Fields, multer::Field<'static>
     refuse!(InvalidArgument, "The form has no field \"file\".")
 }
 
+fn is_option(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    name.starts_with("x-amz-") || name.starts_with("if-") || name == "content-md5"
+}
+
 /// The fields that mean what the headers of a PUT do.
 fn to_headers(fields: &Fields) -> Result<HeaderMap> {
     let mut headers = HeaderMap::new();
     for (name, value) in fields {
         let name = if name == "acl" { "x-amz-acl" } else { name };
-        if !name.starts_with("x-amz-") && !is_stored(name) && name != "content-md5" {
+        if !is_option(name) && !is_stored(name) {
             continue;
         }
         let (Ok(header), Ok(value)) = (name.parse::<HeaderName>(), HeaderValue::from_str(value)) else {
             refuse!(InvalidArgument, "The field {name:?} is no valid header.")
         };
-        headers.insert(header, value);
+        headers.append(header, value);
     }
     check_headers("PutObject", &headers).map(|()| headers)
 }
@@ -127,6 +133,13 @@ pub async fn upload(caller: &Caller, target: &Target, request: Request) -> Resul
     let query = Parameters::of_query(request.uri());
     if target.bucket.is_empty() || target.has_key {
         refuse!(MethodNotAllowed, "A form is sent to a bucket.");
+    }
+    // The policy would not cover them.
+    check_headers("PostObject", request.headers())?;
+    if request.headers().contains_key("x-amz-expected-bucket-owner")
+        || query.0.iter().any(|(name, _)| is_option(name))
+    {
+        refuse!(InvalidArgument, "A form has its options in its fields.");
     }
     let location = location_of_bucket(caller, target, request.headers());
 
@@ -152,7 +165,7 @@ pub async fn upload(caller: &Caller, target: &Target, request: Request) -> Resul
 
     let store = Store::new(&caller.gateway, &tenant).await?;
     store.check_unambiguous(target, &query).await?;
-    let stored = store.store_form(&fields, &policy, file).await?;
+    let stored = store.store_form(&fields, &policy, file).boxed().await?;
     Ok(answer(&fields, &format!("{location}/{}", http::encode(key)), &stored))
 }
 
@@ -166,6 +179,10 @@ impl Store<'_> {
         let headers = to_headers(fields)?;
         let mut record = Record::from_request(&headers)?;
         if let Some(xml) = fields.get("tagging") {
+            if !record.tags.is_empty() {
+                refuse!(InvalidArgument, "A form has either the field tagging or x-amz-tagging.");
+            }
+            document::check(xml.as_bytes())?;
             let Some(dto::Tagging { tag_set }) = parse_xml(xml) else { refuse!(MalformedXML) };
             record.set_tag_list(tag_set)?;
         }

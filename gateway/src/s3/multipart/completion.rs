@@ -2,8 +2,10 @@
 //!
 //! The object is published before its parts are removed, and its record names the upload. So after a crash or
 //! a lost response, the repeated request finds either the parts or the finished object.
+//!
+//! A client may also repeat it while the first still runs. The version's label therefore derives from the
+//! upload's id, and the attempt that comes second finds that version instead of adding one.
 
-use super::staging::Staging;
 use super::{Upload, checksums};
 use crate::files::found;
 use crate::s3::bucket::{Bucket, Versioning};
@@ -13,9 +15,11 @@ use crate::s3::object::Object;
 use crate::s3::objects::{NewObject, Stored, WriteOptions, describe_stored};
 use crate::s3::payload::{self, with_checksum};
 use crate::s3::record::{Content, Record};
+use crate::s3::request::keep_alive::Promise;
 use crate::s3::{Store, key};
 use dfs_client::Inode;
 use dfs_proto::posix::attr::FLAG_IMMUTABLE;
+use futures::{StreamExt, TryStreamExt, stream};
 use hyper::HeaderMap;
 use s3s::crypto::{Checksum, Md5};
 use s3s::{S3Request, S3Response, dto, s3_error};
@@ -23,11 +27,13 @@ use s3s::{S3Request, S3Response, dto, s3_error};
 const PART_BYTES_MIN: u64 = 5 << 20;
 /// With more runs of equal parts, the record would not fit, and the object counts as one part.
 const RUNS_MAX: usize = 1000;
+const PARALLEL_LOOKUPS: usize = 32;
 
 impl Store<'_> {
     pub async fn complete_multipart_upload(
         &self,
         request: S3Request<dto::CompleteMultipartUploadInput>,
+        mut promise: Promise,
     ) -> Result<S3Response<dto::CompleteMultipartUploadOutput>> {
         let S3Request { input, headers, .. } = request;
         let bucket = self.bucket(&input.bucket).await?;
@@ -35,14 +41,20 @@ impl Store<'_> {
 
         let Stored { object, id } = match self.find_completed(&bucket, &input).await? {
             Some(stored) => stored,
-            None => self.join_parts(&bucket, &input, &headers).await?,
+            None => match self.complete(&bucket, &input, &headers, &mut promise).await {
+                Ok(stored) => stored,
+                // Another attempt may have succeeded meanwhile, and removed the parts.
+                Err(error) => self.find_completed(&bucket, &input).await?.ok_or(error)?,
+            },
         };
-        if let Err(error) = Staging::new(self.fs, &bucket.dir).remove(&input.upload_id).await {
-            tracing::warn!(%error, "the parts of a completed upload stay until they expire");
-        }
 
         let mut headers = describe_stored(&object, id.as_deref());
         headers.extend(self.expiration_header(&bucket, &input.key, &object));
+        promise.give(headers.clone());
+        if let Err(error) = self.staging(&bucket.dir).remove(&input.upload_id).await {
+            tracing::warn!(%error, "the parts of a completed upload stay until they expire");
+        }
+
         let output = dto::CompleteMultipartUploadOutput {
             e_tag: Some(object.etag()),
             checksum_type: payload::checksum_fields(object.checksum()).checksum_type,
@@ -55,7 +67,7 @@ impl Store<'_> {
     }
 
     /// A client repeats the request if the response was lost. The gateway may then have died before the new
-    /// version had its twin and its lock, so the parts are joined again while they exist.
+    /// version had its twin and its lock, so it is completed again while the parts exist.
     async fn find_completed(
         &self,
         bucket: &Bucket,
@@ -73,31 +85,53 @@ impl Store<'_> {
         let selected = self.select(bucket, &input.key, None).await?;
         let is_protected = |twin: Inode| !bucket.has_object_lock() || twin.attr().flags & FLAG_IMMUTABLE != 0;
         let is_unfinished = bucket.versioning == Versioning::Enabled
-            && Staging::new(self.fs, &bucket.dir).find(&input.upload_id).await?.is_some()
+            && self.staging(&bucket.dir).find(&input.upload_id).await?.is_some()
             && !slot.twin_of(&selected).await?.is_some_and(is_protected);
         Ok((is_done(&selected.object) && !is_unfinished)
             .then_some(Stored { object: selected.object, id: selected.id }))
     }
 
-    async fn join_parts(
+    async fn complete(
         &self,
         bucket: &Bucket,
         input: &dto::CompleteMultipartUploadInput,
         request: &HeaderMap,
+        promise: &mut Promise,
     ) -> Result<Stored> {
         let upload = self.find_upload(&input.bucket, &input.key, &input.upload_id).await?;
-        let listed = input.multipart_upload.as_ref().and_then(|upload| upload.parts.as_deref());
-        let parts = self.find_parts(&upload, listed.unwrap_or_default()).await?;
-        let sizes: Vec<_> = parts.iter().map(Object::size).collect();
-        check_sizes(&sizes)?;
+        self.check_same_encryption(&upload, request)?;
+        check_order(listed_parts(input))?;
 
-        let mut conditions = upload.options();
-        conditions.extend(request.clone());
-        let options = WriteOptions {
-            conditions: Preconditions::of_request(&conditions),
+        let mut options = WriteOptions {
+            conditions: all_conditions(upload.options(), request)?,
             is_encrypted: upload.is_encrypted(),
             ..self.write_options(bucket, &upload.options()).await?
         };
+        let last_part_at = upload.dir.attr().mtime.unwrap_or_default();
+        let random = u128::from_be_bytes(Md5::checksum(input.upload_id.as_bytes())) as u64;
+        promise.give(self.slot(bucket, &input.key)?.announce(&mut options, last_part_at, random).await?);
+
+        let _turn = self.tenant.turns.queue(&upload.path).lock_owned().await;
+        match self.find_completed(bucket, input).await? {
+            Some(stored) => Ok(stored),
+            None => self.join_parts(bucket, &upload, input, request, &options).await,
+        }
+    }
+
+    async fn join_parts(
+        &self,
+        bucket: &Bucket,
+        upload: &Upload,
+        input: &dto::CompleteMultipartUploadInput,
+        request: &HeaderMap,
+        options: &WriteOptions,
+    ) -> Result<Stored> {
+        let lookups: Vec<_> =
+            listed_parts(input).iter().map(|listed| self.find_part(upload, listed)).collect();
+        let parts: Vec<_> = stream::iter(lookups).buffered(PARALLEL_LOOKUPS).try_collect().await?;
+        let sizes: Vec<_> = parts.iter().map(Object::size).collect();
+        check_sizes(&sizes)?;
+
         let mut draft = self.slot(bucket, &input.key)?.create_draft().await?;
         for part in &parts {
             let file = found(part.inode.read().await)?.ok_or_else(|| s3_error!(InvalidPart))?;
@@ -111,7 +145,7 @@ impl Store<'_> {
         }
 
         let etags: Vec<_> = parts.iter().map(Object::etag).collect();
-        let checksum = checksums::of_object(&upload, request, &parts, &draft).await?;
+        let checksum = checksums::of_object(upload, request, &parts, &draft).await?;
         let content = Content {
             etag: join_etags(&etags),
             part_checksums: checksums::of_parts(checksum.as_ref(), &parts),
@@ -120,24 +154,34 @@ impl Store<'_> {
             upload: input.upload_id.clone(),
             ..Content::default()
         };
-        let record = Record { key: String::new(), options: Default::default(), ..upload.record };
-        self.commit(bucket, &input.key, NewObject { draft, record, content }, &options).await
+        let record = Record { key: String::new(), options: Default::default(), ..upload.record.clone() };
+        self.commit(bucket, &input.key, NewObject { draft, record, content }, options).await
     }
 
-    async fn find_parts(&self, upload: &Upload, listed: &[dto::CompletedPart]) -> Result<Vec<Object>> {
-        check_order(listed)?;
-
-        let mut parts = Vec::new();
-        for listed in listed {
-            let part = upload.part(listed.part_number.unwrap_or(0), &self.tenant.attributes).await?;
-            let Some(part) = part else { refuse!(InvalidPart) };
-            if !describes(listed, &part.etag(), part.checksum().map(|(_, sum)| sum.as_str())) {
-                refuse!(InvalidPart);
-            }
-            parts.push(part);
+    async fn find_part(&self, upload: &Upload, listed: &dto::CompletedPart) -> Result<Object> {
+        let part = upload.part(listed.part_number.unwrap_or(0), &self.tenant.attributes).await?;
+        let Some(part) = part else { refuse!(InvalidPart) };
+        if !describes(listed, &part.etag(), part.checksum().map(|(_, sum)| sum.as_str())) {
+            refuse!(InvalidPart);
         }
-        Ok(parts)
+        Ok(part)
     }
+}
+
+fn listed_parts(input: &dto::CompleteMultipartUploadInput) -> &[dto::CompletedPart] {
+    input.multipart_upload.as_ref().and_then(|upload| upload.parts.as_deref()).unwrap_or_default()
+}
+
+/// Those of the requests that begin and complete an upload. Neither may replace one of the other.
+fn all_conditions(mut begun: HeaderMap, request: &HeaderMap) -> Result<Preconditions> {
+    for (name, value) in begun.iter().filter(|(name, _)| name.as_str().starts_with("if-")) {
+        if request.get(name).is_some_and(|repeated| repeated != value) {
+            refuse!(InvalidRequest, "The upload was begun with another value of {name}.");
+        }
+    }
+
+    begun.extend(request.clone());
+    Ok(Preconditions::of_request(&begun))
 }
 
 /// Numbers must rise, and may have gaps.

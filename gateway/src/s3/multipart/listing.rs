@@ -1,6 +1,5 @@
 //! The calls with which a client finds its unfinished uploads and their parts, to resume or abort them.
 
-use super::staging::Staging;
 use crate::files::found;
 use crate::s3::errors::Result;
 use crate::s3::key_walk::Selection;
@@ -64,7 +63,7 @@ impl Store<'_> {
 
         // By key and id. A common prefix has no id.
         let mut rows = std::collections::BTreeMap::new();
-        for (id, dir) in Staging::new(self.fs, &bucket).all().await? {
+        for (id, dir) in self.staging(&bucket).all().await? {
             let key = found(Record::load(&dir, &self.tenant.attributes).await)?.unwrap_or_default().key;
             let (key, id) =
                 selection.common_prefix(&key).map_or((&key[..], id), |group| (group, String::new()));

@@ -16,15 +16,18 @@ mod staging;
 
 pub use staging::{Staging, is_expired};
 
+use super::acl::Access;
 use super::bucket::Bucket;
+use super::conditions::Preconditions;
 use super::errors::{Result, refuse};
 use super::object::Object;
 use super::objects::{WriteOptions, encryption_header};
 use super::payload::with_checksum;
 use super::record::{Content, PARTS_MAX, Record};
-use super::{Store, key, payload};
+use super::request::keep_alive::Promise;
+use super::{Store, payload};
 use crate::attributes::Attributes;
-use crate::files::{Draft, Permissions, found};
+use crate::files::{Draft, found};
 use crate::sorted_dirs::child;
 use dfs_client::v1::Timestamp;
 use dfs_client::{FsResult, Inode};
@@ -123,7 +126,7 @@ fn copied_part_etag(source_etag: &str, source_size: u64, range: &Range<u64>) -> 
 impl Store<'_> {
     async fn find_upload(&self, bucket: &str, key: &str, id: &str) -> Result<Upload> {
         let bucket_dir = self.bucket_dir(bucket).await?;
-        let staging = Staging::new(self.fs, &bucket_dir);
+        let staging = self.staging(&bucket_dir);
         if let Some(dir) = staging.find(id).await?.filter(|dir| !self.has_expired(dir))
             && let Some(record) = found(Record::load(&dir, &self.tenant.attributes).await)?
             && record.key == key
@@ -133,13 +136,34 @@ impl Store<'_> {
         refuse!(NoSuchUpload, "The upload does not exist: it was completed or aborted, or has expired.")
     }
 
+    /// A later request of an upload cannot add encryption: its earlier parts may be copies of older data.
+    fn check_same_encryption(&self, upload: &Upload, headers: &HeaderMap) -> Result<()> {
+        if self.check_encryption(headers)? && !upload.is_encrypted() {
+            refuse!(InvalidRequest, "The upload was begun without encryption.");
+        }
+        Ok(())
+    }
+
+    /// Checks the options that a part's request has repeated.
+    async fn check_part_options(&self, bucket: &str, upload: &Upload, headers: &HeaderMap) -> Result<()> {
+        self.check_same_encryption(upload, headers)?;
+        let conditions = Preconditions::of_request(headers);
+        if conditions.is_empty() {
+            return Ok(());
+        }
+        self.slot(&self.bucket(bucket).await?, &upload.record.key)?.check_conditions(&conditions).await
+    }
+
     fn has_expired(&self, upload: &Inode) -> bool {
         is_expired(self.fs, upload.attr(), self.gateway.config.upload_expiry_s)
     }
 
     async fn describe_upload(&self, bucket: &Bucket, key: &str, headers: &HeaderMap) -> Result<Record> {
-        key::path(&bucket.name, key)?;
-        let WriteOptions { is_encrypted, .. } = self.write_options(bucket, headers).await?;
+        let slot = self.slot(bucket, key)?;
+        let WriteOptions { is_encrypted, acl, .. } = self.write_options(bucket, headers).await?;
+        slot.check_acl(&acl).await?;
+        // Only a user who could put the object may store its parts.
+        slot.create_draft().await?;
 
         let mut options = deferred_headers(headers);
         checksums::complete_options(&mut options)?;
@@ -159,7 +183,7 @@ impl Store<'_> {
         let dto::CreateMultipartUploadInput { bucket, key, checksum_algorithm, .. } = request.input;
         let bucket = self.bucket(&bucket).await?;
         let record = self.describe_upload(&bucket, &key, &request.headers).await?;
-        let id = Staging::new(self.fs, &bucket.dir).create(&record).await?;
+        let id = self.staging(&bucket.dir).create(&record).await?;
 
         let output = dto::CreateMultipartUploadOutput {
             bucket: Some(bucket.name),
@@ -179,7 +203,7 @@ impl Store<'_> {
     ) -> Result<S3Response<dto::UploadPartOutput>> {
         let S3Request { input, headers, trailing_headers, .. } = request;
         let upload = self.find_upload(&input.bucket, &input.key, &input.upload_id).await?;
-        self.check_encryption(&headers)?;
+        self.check_part_options(&input.bucket, &upload, &headers).await?;
 
         let mut draft = upload.create_draft(input.part_number).await?;
         let content = payload::receive(&mut draft, input.body, &headers, trailing_headers.as_ref()).await?;
@@ -193,15 +217,20 @@ impl Store<'_> {
     pub async fn upload_part_copy(
         &self,
         S3Request { input, headers, .. }: S3Request<dto::UploadPartCopyInput>,
+        mut promise: Promise,
     ) -> Result<S3Response<dto::UploadPartCopyOutput>> {
         let upload = self.find_upload(&input.bucket, &input.key, &input.upload_id).await?;
-        self.check_encryption(&headers)?;
+        self.check_part_options(&input.bucket, &upload, &headers).await?;
         let source = self.copy_source(&input.copy_source, &headers).await?;
         let object = &source.selected.object;
         let range = parse_copy_range(input.copy_source_range.as_deref(), object.size())?;
         let etag = copied_part_etag(object.etag().value(), object.size(), &range);
 
         let mut draft = upload.create_draft(input.part_number).await?;
+        let mut headers = encryption_header(upload.is_encrypted());
+        headers.extend(source.version_header());
+        promise.give(headers.clone());
+
         source.append_to(&mut draft, range, upload.is_encrypted()).await?;
         let checksum = match upload.checksum_name() {
             Some(name) => payload::compute_checksum(&name, &draft).await?.map(|sum| (name, sum)),
@@ -209,8 +238,8 @@ impl Store<'_> {
         };
 
         let result = with_checksum!(checksum.as_ref(), CopyPartResult, Default::default());
-        let content =
-            Content { etag, checksum, source: Some(Permissions::of(&object.inode)), ..Content::default() };
+        let restriction = source.restriction(&Access::default()).await?;
+        let content = Content { etag, checksum, source: restriction, ..Content::default() };
         let e_tag = upload.publish_part(input.part_number, &draft, content).await?;
 
         let output = dto::UploadPartCopyOutput {
@@ -219,10 +248,9 @@ impl Store<'_> {
                 last_modified: Some(SystemTime::now().into()),
                 ..result
             }),
-            copy_source_version_id: source.selected.id,
             ..Default::default()
         };
-        Ok(S3Response::with_headers(output, encryption_header(upload.is_encrypted())))
+        Ok(S3Response::with_headers(output, headers))
     }
 
     pub async fn abort_multipart_upload(
@@ -230,7 +258,7 @@ impl Store<'_> {
         input: dto::AbortMultipartUploadInput,
     ) -> Result<dto::AbortMultipartUploadOutput> {
         self.find_upload(&input.bucket, &input.key, &input.upload_id).await?;
-        Staging::new(self.fs, &self.bucket_dir(&input.bucket).await?).remove(&input.upload_id).await?;
+        self.staging(&self.bucket_dir(&input.bucket).await?).remove(&input.upload_id).await?;
         Ok(dto::AbortMultipartUploadOutput::default())
     }
 }

@@ -1,13 +1,19 @@
 //! The storage of multipart uploads: `BUCKET/.dfs-uploads-UID/UPLOAD/PART`. It is in the cluster, so any
 //! gateway can continue an upload.
+//!
+//! A user may be able to write only a directory below the bucket, such as a home. The gateway then adds and
+//! removes that user's directory on its own account.
 
 use crate::files::found;
 use crate::now_ms;
+use crate::s3::Store;
+use crate::s3::acl::{SEARCH, WRITE};
 use crate::s3::record::Record;
+use crate::tenants::Tenants;
 use bytes::Bytes;
 use dfs_client::v1::tree_change::Op;
-use dfs_client::v1::{Kind, SetTrash};
-use dfs_client::{Attr, ErrorCode, FileSystem, FsError, FsResult, Inode, TEMPORARY_PREFIX};
+use dfs_client::v1::{Kind, SetAttr, SetTrash};
+use dfs_client::{Attr, ErrorCode, FileSystem, FsError, FsResult, Inode, Replacing, TEMPORARY_PREFIX};
 use futures::{StreamExt, TryStreamExt};
 use std::time::{Duration, SystemTime};
 
@@ -25,15 +31,20 @@ pub struct Staging<'s> {
     bucket: &'s Inode,
     name: String,
     uid: u32,
+    /// None: `fs` makes all changes.
+    tenants: Option<&'s Tenants>,
+}
+
+impl Store<'_> {
+    /// The caller's uploads.
+    pub fn staging<'s>(&'s self, bucket: &'s Inode) -> Staging<'s> {
+        Staging { tenants: Some(&self.gateway.tenants), ..Staging::of_user(self.fs, bucket, self.uid()) }
+    }
 }
 
 impl<'s> Staging<'s> {
-    pub fn new(fs: &'s FileSystem, bucket: &'s Inode) -> Self {
-        Self::of_user(fs, bucket, fs.cred().uid)
-    }
-
     pub fn of_user(fs: &'s FileSystem, bucket: &'s Inode, uid: u32) -> Self {
-        Self { fs, bucket, name: format!("{TEMPORARY_PREFIX}s-{uid}"), uid }
+        Self { fs, bucket, name: format!("{TEMPORARY_PREFIX}s-{uid}"), uid, tenants: None }
     }
 
     /// Of its directory in the bucket.
@@ -50,7 +61,50 @@ impl<'s> Staging<'s> {
         Err(FsError::new(ErrorCode::ErrorAccess, format!("{:?} is not a private directory", self.name)))
     }
 
-    /// Returns the upload's id.
+    /// The bucket as root, if the user may not write it.
+    async fn bucket_as_root(&self) -> FsResult<Option<Inode>> {
+        match self.tenants {
+            Some(tenants) if !self.bucket.permits(WRITE | SEARCH).await? => {
+                tenants.own_inode(self.bucket).await.map(Some)
+            }
+            _ => Ok(None),
+        }
+    }
+
+    async fn make_dir(&self) -> FsResult<()> {
+        let name = self.name.as_bytes();
+        if found(self.bucket.child(name).await)?.is_some() {
+            return Ok(());
+        }
+        let Some(bucket) = self.bucket_as_root().await? else {
+            keep_no_history(&self.bucket.make_dir_with_mode(name, 0o700).await?).await;
+            return Ok(());
+        };
+
+        // It is the user's before it gets its name, because other requests use it at once.
+        let temporary = format!("{TEMPORARY_PREFIX}-{:016x}", rand::random::<u64>()).into_bytes();
+        let dir = bucket.make_dir_with_mode(&temporary, 0o700).await?;
+        let steps = async {
+            keep_no_history(&dir).await;
+            dir.set(SetAttr { uid: Some(self.uid), gid: Some(self.fs.cred().gid), ..SetAttr::default() })
+                .await?;
+            bucket.rename(&temporary, name, Replacing::Nothing).await
+        };
+
+        let made = steps.await;
+        if made.is_err() {
+            bucket.remove_dir(&temporary).await?;
+        }
+        made
+    }
+
+    /// Fails while it has uploads.
+    async fn remove_dir(&self) -> FsResult<()> {
+        let as_root = self.bucket_as_root().await?;
+        as_root.as_ref().unwrap_or(self.bucket).remove_dir(self.name.as_bytes()).await
+    }
+
+    /// Returns the upload's id. The caller has checked that the user may write its key.
     pub async fn create(&self, record: &Record) -> FsResult<String> {
         let id = format_id(now_ms(), rand::random());
         for _ in 0..ATTEMPTS {
@@ -62,15 +116,10 @@ impl<'s> Staging<'s> {
     }
 
     async fn try_create(&self, id: &str, record: &Record) -> FsResult<()> {
-        match self.bucket.make_dir_with_mode(self.name.as_bytes(), 0o700).await {
-            Err(error) if error.code != ErrorCode::ErrorExists => return Err(error),
-            Err(_) => {}
-            // Parts need neither the trash nor versions. They only cost space if this is not permitted.
-            Ok(_) => {
-                for change in [Op::SetTrash(SetTrash { seconds: Some(0) }), Op::SetVersions(0)] {
-                    let _optional = self.dir().await?.change_tree(change).await;
-                }
-            }
+        if let Err(error) = self.make_dir().await
+            && error.code != ErrorCode::ErrorExists
+        {
+            return Err(error);
         }
 
         // A directory has two links, and one for each directory in it.
@@ -117,7 +166,7 @@ impl<'s> Staging<'s> {
             match found(async { self.dir().await?.remove_dir(id.as_bytes()).await }.await) {
                 Err(error) if error.code == ErrorCode::ErrorNotEmpty => {}
                 removed => {
-                    let _unless_in_use = self.bucket.remove_dir(self.name.as_bytes()).await;
+                    let _unless_in_use = self.remove_dir().await;
                     return removed.map(drop);
                 }
             }
@@ -133,8 +182,15 @@ impl<'s> Staging<'s> {
                 self.remove(&id).await?;
             }
         }
-        let _unless_in_use = self.bucket.remove_dir(self.name.as_bytes()).await;
+        let _unless_in_use = self.remove_dir().await;
         Ok(())
+    }
+}
+
+/// Parts need neither the trash nor versions. They only cost space if this is not permitted.
+async fn keep_no_history(dir: &Inode) {
+    for change in [Op::SetTrash(SetTrash { seconds: Some(0) }), Op::SetVersions(0)] {
+        let _optional = dir.change_tree(change).await;
     }
 }
 

@@ -52,8 +52,7 @@ impl Store<'_> {
         }
         let limit = page_size(input.max_parts)?;
 
-        let bucket = self.bucket(&input.bucket).await?;
-        let (selected, _) = self.open(&bucket, &input.key, input.version_id.as_deref()).await?;
+        let (_, selected, _) = self.open(&input.bucket, &input.key, input.version_id.as_deref()).await?;
         let object = &selected.object;
         let is_wanted = |name| wanted.contains(&name);
 

@@ -2,11 +2,13 @@
 
 use super::{NewObject, describe_stored};
 use crate::files::{Draft, Permissions};
-use crate::http::text_header;
+use crate::http::{self, text_header};
 use crate::s3::Store;
+use crate::s3::acl::{Access, READ};
 use crate::s3::errors::{Result, refuse};
 use crate::s3::payload::{self, with_checksum};
 use crate::s3::record::{Content, Record};
+use crate::s3::request::keep_alive::Promise;
 use crate::s3::versions::Selected;
 use dfs_client::{File, FsResult};
 use hyper::HeaderMap;
@@ -15,6 +17,8 @@ use std::ops::Range;
 
 /// The headers with which a copy of an object to itself changes something.
 const CHANGING_HEADERS: [&str; 2] = ["x-amz-checksum-algorithm", "x-amz-server-side-encryption"];
+
+const TAGGING_DIRECTIVE: &str = "x-amz-tagging-directive";
 
 pub struct Source {
     pub selected: Selected,
@@ -29,9 +33,29 @@ impl Source {
             Some(file) if is_encrypted && !self.selected.object.is_encrypted() => {
                 draft.append_copy(file, range).await
             }
-            Some(file) => draft.append_range(file, range).await,
+            Some(file) => self.selected.object.append_to(draft, file, range).await,
             None => Ok(()),
         }
+    }
+
+    /// What keeps a copy as private as its source. The mode of a twin does not show who may read it.
+    pub async fn restriction(&self, copy: &Access) -> FsResult<Option<Permissions>> {
+        let inode = &self.selected.object.inode;
+        if !inode.is_file() {
+            return Ok(None);
+        }
+
+        let access = Access::load(inode).await?;
+        let is_as_open = inode.attr().has_acl && (access.other & READ != 0 || access == *copy);
+        Ok(if is_as_open { None } else { Some(Permissions::of(inode)) })
+    }
+
+    pub fn version_header(&self) -> HeaderMap {
+        let mut headers = HeaderMap::new();
+        if let Some(id) = &self.selected.id {
+            http::set(&mut headers, "x-amz-copy-source-version-id", id);
+        }
+        headers
     }
 }
 
@@ -59,8 +83,11 @@ fn record_of_copy(input: &dto::CopyObjectInput, request: &HeaderMap, source: &Re
         record.headers.clone_from(&source.headers);
     }
 
-    if takes_from_source(request, "x-amz-tagging-directive")? {
+    // Without a directive, Amazon would ignore the request's tags.
+    if takes_from_source(request, TAGGING_DIRECTIVE)? && record.tags.is_empty() {
         record.tags.clone_from(&source.tags);
+    } else if text_header(request, TAGGING_DIRECTIVE) == Some("COPY") && record.tags != source.tags {
+        refuse!(InvalidRequest, "A copy with new tags needs {TAGGING_DIRECTIVE}: REPLACE.");
     }
     Ok(record)
 }
@@ -86,8 +113,7 @@ impl Store<'_> {
             self.check_owner(bucket, &String::from_utf8_lossy(expected.as_bytes())).await?;
         }
 
-        let (selected, file) = match self.open(&self.bucket(bucket).await?, key, version_id.as_deref()).await
-        {
+        let (_, selected, file) = match self.open(bucket, key, version_id.as_deref()).await {
             Err(error) if error.has_code(&S3ErrorCode::MethodNotAllowed) => {
                 refuse!(InvalidRequest, "The source of a copy cannot be a delete marker.")
             }
@@ -102,17 +128,24 @@ impl Store<'_> {
     pub async fn copy_object(
         &self,
         S3Request { input, headers, .. }: S3Request<dto::CopyObjectInput>,
+        mut promise: Promise,
     ) -> Result<S3Response<dto::CopyObjectOutput>> {
         let source = self.copy_source(&input.copy_source, &headers).await?;
         let original = &source.selected.object;
         let record = record_of_copy(&input, &headers, &original.record)?;
         let bucket = self.bucket(&input.bucket).await?;
-        let options = self.write_options(&bucket, &headers).await?;
+        let slot = self.slot(&bucket, &input.key)?;
+        let mut options = self.write_options(&bucket, &headers).await?;
+        let mut draft = slot.create_draft().await?;
 
-        let mut draft = self.slot(&bucket, &input.key)?.create_draft().await?;
+        let mut early = slot.announce(&mut options, self.fs.now(), rand::random()).await?;
+        early.extend(source.version_header());
+        promise.give(early);
+
         source.append_to(&mut draft, 0..original.size(), options.is_encrypted).await?;
-        if original.inode.is_file() {
-            Permissions::of(&original.inode).restrict(&draft.file.inode().await?).await?;
+        let file = draft.file.inode().await?;
+        if let Some(permissions) = source.restriction(&Access::load(&file).await?).await? {
+            permissions.restrict(&file).await?;
         }
 
         let content = Content { upload: String::new(), ..original.content() };
@@ -126,13 +159,10 @@ impl Store<'_> {
             checksum_type: payload::checksum_fields(copy.checksum()).checksum_type,
             ..with_checksum!(copy.checksum(), CopyObjectResult, Default::default())
         };
-        let output = dto::CopyObjectOutput {
-            copy_object_result: Some(result),
-            copy_source_version_id: source.selected.id,
-            ..Default::default()
-        };
+        let output = dto::CopyObjectOutput { copy_object_result: Some(result), ..Default::default() };
 
         let mut headers = describe_stored(copy, stored.id.as_deref());
+        headers.extend(source.version_header());
         headers.extend(self.expiration_header(&bucket, &input.key, copy));
         Ok(S3Response::with_headers(output, headers))
     }

@@ -1,12 +1,11 @@
 //! Deleting objects. Deleting a key or a version that does not exist succeeds.
 
-use crate::files::found;
 use crate::s3::Store;
 use crate::s3::bucket::Bucket;
 use crate::s3::conditions::Preconditions;
 use crate::s3::errors::{Result, refuse};
+use crate::s3::request::keep_alive::Promise;
 use crate::s3::slot::{Attempts, Slot};
-use crate::s3::versions::file_versions;
 use crate::s3::versions::label::Label;
 use futures::StreamExt;
 use s3s::{S3Error, S3Request, S3Response, dto};
@@ -30,6 +29,8 @@ impl Slot<'_> {
         bypasses: bool,
     ) -> Result<Deleted> {
         if self.uses_file_versions(version) {
+            // The requests for a file's versions change one record.
+            let _turn = if version.is_some() { Some(self.wait_for_turn().await) } else { None };
             let mut attempts = Attempts::new();
             while attempts.outcome(self.delete_file(version, conditions).await).await?.is_none() {}
             return Ok(Deleted::default());
@@ -53,12 +54,10 @@ impl Slot<'_> {
             return Ok(());
         };
 
-        if let Some(version) = version {
-            let versions = found(object.file_versions().await)?.unwrap_or_default();
-            let ids: Vec<_> = versions.into_iter().map(|(id, _)| id).collect();
-            if !file_versions::is_whole_file(&ids, version)? {
-                return Ok(());
-            }
+        if let Some(version) = version
+            && !self.delete_file_version(&object, version, conditions).await?
+        {
+            return Ok(());
         }
 
         conditions.check(&object).await?;
@@ -103,12 +102,17 @@ impl Store<'_> {
     }
 
     /// Each key succeeds or fails on its own, and the response lists both kinds under the status 200.
-    pub async fn delete_objects(&self, input: dto::DeleteObjectsInput) -> Result<dto::DeleteObjectsOutput> {
+    pub async fn delete_objects(
+        &self,
+        S3Request { input, .. }: S3Request<dto::DeleteObjectsInput>,
+        mut promise: Promise,
+    ) -> Result<S3Response<dto::DeleteObjectsOutput>> {
         let bucket = &self.bucket(&input.bucket).await?;
         let dto::Delete { objects, quiet } = input.delete;
         if !(1..=DELETE_KEYS_MAX).contains(&objects.len()) {
             refuse!(MalformedXML, "A request deletes 1 to {DELETE_KEYS_MAX} keys.");
         }
+        promise.give(hyper::HeaderMap::new());
 
         let bypasses = input.bypass_governance_retention == Some(true);
         let delete = |object: dto::ObjectIdentifier| async move {
@@ -145,10 +149,10 @@ impl Store<'_> {
             }
         }
 
-        Ok(dto::DeleteObjectsOutput {
+        Ok(S3Response::new(dto::DeleteObjectsOutput {
             deleted: (quiet != Some(true)).then_some(deleted),
             errors: Some(errors),
             ..Default::default()
-        })
+        }))
     }
 }

@@ -5,6 +5,7 @@
 
 use crate::files::{self, found};
 use crate::http::{self, Parameters};
+use crate::s3::acl::SEARCH;
 use crate::s3::bucket::Bucket;
 use crate::s3::errors::{Result, custom, refuse};
 use crate::s3::record::{Content, PARTS_MAX, Record, STORED_HEADERS};
@@ -32,7 +33,13 @@ impl Portion {
             (None, "") => Ok(Self::default()),
             (Some(range), "") => match range.check(size) {
                 Ok(range) if !range.is_empty() => Ok(Self { range: Some(range), parts: 0 }),
-                _ => refuse!(InvalidRange),
+                _ => {
+                    let mut headers = HeaderMap::new();
+                    http::set(&mut headers, header::CONTENT_RANGE, &format!("bytes */{size}"));
+                    let mut error = s3_error!(InvalidRange, "The requested range is not satisfiable.");
+                    error.set_headers(headers);
+                    Err(error.into())
+                }
             },
             (None, number) => Self::of_part(record, size, number),
             (Some(_), _) => refuse!(InvalidRequest, "A request cannot have both a range and a part number."),
@@ -112,42 +119,64 @@ impl Store<'_> {
     /// A directory has no file.
     pub async fn open(
         &self,
-        bucket: &Bucket,
+        bucket: &str,
         key: &str,
         version: Option<&str>,
-    ) -> Result<(Selected, Option<File>)> {
+    ) -> Result<(Bucket, Selected, Option<File>)> {
         let mut attempts = Attempts::new();
         loop {
-            let selected = self.select_readable(bucket, key, version).await?;
-            match selected.object.inode.read().await {
-                Err(error) if error.code == ErrorCode::ErrorIsDir => return Ok((selected, None)),
+            let (bucket, selected) = self.select_to_read(bucket, key, version).await?;
+            if self.is_anonymous {
+                self.check_public(&bucket, &selected.object.inode).await?;
+            }
+
+            match selected.object.readable().read().await {
+                Err(error) if error.code == ErrorCode::ErrorIsDir => return Ok((bucket, selected, None)),
                 opened => match found(opened)? {
-                    Some(file) => return Ok((selected, Some(file))),
+                    Some(file) => return Ok((bucket, selected, Some(file))),
                     None => attempts.pause().await?,
                 },
             }
         }
     }
 
-    /// An unsigned request learns that a key is missing only if it may list the bucket.
-    async fn select_readable(&self, bucket: &Bucket, key: &str, version: Option<&str>) -> Result<Selected> {
-        let selected = self.select(bucket, key, version).await;
-        if !self.is_anonymous {
-            return selected;
+    /// Also finds an object that is granted to a caller who may not enter its bucket.
+    pub async fn select_to_read(
+        &self,
+        name: &str,
+        key: &str,
+        version: Option<&str>,
+    ) -> Result<(Bucket, Selected)> {
+        let shared = || async {
+            let Some((bucket, object)) = self.find_shared(name, key).await? else { return Result::Ok(None) };
+            Ok(Selected::of_shared(&bucket, object, version).map(|selected| (bucket, selected)))
+        };
+
+        // The masters would audit a refusal, although the request succeeds.
+        let dir = self.bucket_dir(name).await?;
+        let is_shut_out = !dir.attr().has_acl && !dir.permits(SEARCH).await?;
+        if is_shut_out && let Some(selected) = shared().await? {
+            return Ok(selected);
         }
 
-        match &selected {
-            Ok(selected) => self.check_public(bucket, &selected.object.inode).await?,
-            Err(error) => {
-                let is_missing = [S3ErrorCode::NoSuchKey, S3ErrorCode::NoSuchVersion]
-                    .iter()
-                    .any(|code| error.has_code(code));
-                if is_missing && !self.is_listable_by_all(bucket).await? {
-                    refuse!(AccessDenied, "The request is not signed.");
-                }
-            }
+        match self.select_in(name, key, version).await {
+            Err(error) if error.is_denial() && !is_shut_out => shared().await?.ok_or(error),
+            selected => selected,
         }
-        selected
+    }
+
+    /// An unsigned request learns that a key is missing only if it may list the bucket.
+    async fn select_in(&self, name: &str, key: &str, version: Option<&str>) -> Result<(Bucket, Selected)> {
+        let bucket = self.bucket(name).await?;
+        let selected = self.select(&bucket, key, version).await;
+
+        let is_missing = selected.as_ref().is_err_and(|error| {
+            error.has_code(&S3ErrorCode::NoSuchKey) || error.has_code(&S3ErrorCode::NoSuchVersion)
+        });
+        if self.is_anonymous && is_missing && !self.is_listable_by_all(&bucket).await? {
+            refuse!(AccessDenied, "The request is not signed.");
+        }
+        Ok((bucket, selected?))
     }
 
     /// The headers and the body of a GET or a HEAD.
@@ -160,8 +189,7 @@ impl Store<'_> {
     ) -> Result<(HeaderMap, Option<s3s::Body>)> {
         let query = Parameters::of_query(uri);
         let version = Some(query.text("versionId")).filter(|id| !id.is_empty());
-        let bucket = self.bucket(bucket).await?;
-        let (selected, file) = self.open(&bucket, key, version).await?;
+        let (bucket, selected, file) = self.open(bucket, key, version).await?;
         let object = &selected.object;
         let size = object.size();
 

@@ -11,8 +11,7 @@ impl Store<'_> {
         &self,
         input: dto::GetObjectTaggingInput,
     ) -> Result<dto::GetObjectTaggingOutput> {
-        let bucket = self.bucket(&input.bucket).await?;
-        let (selected, _) = self.open(&bucket, &input.key, input.version_id.as_deref()).await?;
+        let (_, selected, _) = self.open(&input.bucket, &input.key, input.version_id.as_deref()).await?;
         let tags = selected.object.record.tags.into_iter();
         Ok(dto::GetObjectTaggingOutput {
             tag_set: tags.map(|(key, value)| dto::Tag { key: Some(key), value: Some(value) }).collect(),
@@ -28,9 +27,8 @@ impl Store<'_> {
         version: Option<&str>,
         tags: Vec<dto::Tag>,
     ) -> Result<Option<String>> {
-        let bucket = self.bucket(bucket).await?;
         // Without the permission to read the record, the rest of it would be lost.
-        self.open(&bucket, key, version).await?;
+        let (bucket, ..) = self.open(bucket, key, version).await?;
         let copies = self.copies(&bucket, key, version).await?;
 
         let mut checked = Record::default();

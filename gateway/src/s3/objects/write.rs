@@ -14,8 +14,10 @@ use crate::s3::errors::{Result, refuse};
 use crate::s3::object::Object;
 use crate::s3::record::{Content, Record, state};
 use crate::s3::slot::{Attempts, Slot};
+use crate::s3::versions::History;
+use crate::s3::versions::label::{Label, nanos};
 use crate::s3::{Store, payload};
-use dfs_client::v1::ChangeLock;
+use dfs_client::v1::{ChangeLock, Timestamp};
 use dfs_client::{Inode, Replacing};
 use hyper::HeaderMap;
 use s3s::{S3Request, S3Response, dto};
@@ -40,6 +42,8 @@ pub struct WriteOptions {
     pub acl: AclRequest,
     pub lock: Option<ChangeLock>,
     pub is_encrypted: bool,
+    /// The version that the client may have been told already: see [`Slot::announce`].
+    pub label: Option<Label>,
 }
 
 pub struct Stored {
@@ -80,6 +84,7 @@ impl Store<'_> {
             acl: self.object_acl(bucket, headers).await?,
             lock: self.requested_lock(bucket, headers)?,
             is_encrypted: self.check_encryption(headers)? || is_default,
+            label: None,
         })
     }
 
@@ -162,6 +167,61 @@ fn replacing(old: Option<&Object>, is_exact: bool) -> Replacing<'_> {
 }
 
 impl Slot<'_> {
+    /// Refuses a write that would fail now. It is checked again when the object gets its key.
+    pub async fn check_conditions(&self, conditions: &Preconditions) -> Result<()> {
+        if conditions.is_empty() {
+            return Ok(());
+        }
+        check_conditions(conditions, self.current().await?.as_ref()).await
+    }
+
+    /// Checks a write that may be slow, and returns the headers of its response. For those it chooses the label
+    /// now. Writes with the same `random` are attempts of one, and make one version.
+    pub async fn announce(
+        &self,
+        options: &mut WriteOptions,
+        time: Timestamp,
+        random: u64,
+    ) -> Result<HeaderMap> {
+        self.check_acl(&options.acl).await?;
+        let mut is_repeated = false;
+        if self.bucket.versioning == Versioning::Enabled {
+            let labels = self.history().await?.labels;
+            let new = labels.next_as(Label { time_ns: nanos(time), random, ..Label::default() });
+            let earlier = labels.find(&new.id());
+            is_repeated = earlier.is_some();
+            options.label = Some(earlier.unwrap_or(new));
+        }
+        if !is_repeated {
+            self.check_conditions(&options.conditions).await?;
+        }
+
+        let mut headers = super::encryption_header(options.is_encrypted);
+        if let Some(label) = options.label {
+            crate::http::set(&mut headers, "x-amz-version-id", &label.id());
+        }
+        Ok(headers)
+    }
+
+    /// Another attempt has made this version, and may have died before it had its twin and its lock.
+    async fn finish_version(
+        &self,
+        history: &History,
+        label: Label,
+        options: &WriteOptions,
+    ) -> Result<Stored> {
+        let Some(object) = self.version(history, label).await? else {
+            return Err(dfs_client::FsError::from(dfs_client::ErrorCode::ErrorStale).into());
+        };
+
+        let lock = self.store.lock_for_new_version(self.bucket, options.lock)?;
+        if !history.labels.is_archived(label) || (lock.is_some() && !object.is_locked()) {
+            self.ensure_archive_dir(lock.is_some()).await?;
+            self.archive_twin(&self.make_twin(&object, label, lock).await?).await?;
+        }
+        Ok(Stored { object, id: Some(label.id()) })
+    }
+
     /// The object that a put replaces. `may_guess`: a wrong "none" would only cost another attempt.
     async fn predecessor(&self, may_guess: bool) -> Result<Option<Object>> {
         let new_keys = &self.store.tenant.new_keys;
@@ -222,10 +282,17 @@ impl Slot<'_> {
         new.draft.sync().await?;
         let _turn = self.wait_for_turn().await;
         let history = self.history().await?;
+        if let Some(label) = options.label.and_then(|label| history.labels.find(&label.id())) {
+            return self.finish_version(&history, label, options).await;
+        }
+
         let old = history.current.as_ref();
         check_conditions(&options.conditions, old).await?;
 
-        let label = self.next_label(&history, false);
+        let label = match options.label {
+            Some(announced) => history.labels.next_as(announced),
+            None => self.next_label(&history, false),
+        };
         let (dir, object) = self.prepare(new, options, old, label.to_string()).await?;
         self.retire(&history).await?;
 
@@ -258,11 +325,17 @@ impl Slot<'_> {
         version: String,
     ) -> Result<(Inode, Object)> {
         let dir = self.make_dirs().await?;
-        let granted = self.set_permissions(&new.draft, old, &options.acl).await?;
+        let sharing = self.set_permissions(&new.draft, old, &options.acl).await?;
 
         let content =
             Content { version, place: self.place(), encrypted: options.is_encrypted, ..new.content.clone() };
-        let record = Record { granted, content: Some(content), ..new.record.clone() };
+        let record = Record {
+            granted: sharing.is_some(),
+            sharing,
+            content: Some(content),
+            version_ids: old.map(|old| old.record.version_ids.clone()).unwrap_or_default(),
+            ..new.record.clone()
+        };
         let inode = new.draft.file.inode().await?;
         record.store(&inode).await?;
         Ok((dir, Object::new(inode, record, &self.store.tenant.attributes).await?))

@@ -1,13 +1,15 @@
 //! What happens to a request before the library sees it, and between its signature's check and its call.
 
 pub mod chunked;
+pub mod document;
+pub mod keep_alive;
 pub mod options;
 mod query;
 pub mod signature;
 pub mod target;
 mod xml_body;
 
-pub use xml_body::XML_BYTES_MAX;
+pub use xml_body::{RawDocument, XML_BYTES_MAX};
 
 use super::errors::{Result, refuse};
 use super::service::Service;
@@ -101,9 +103,7 @@ impl S3Access for Admission {
         options::check_headers(call, context.headers())?;
         options::check_parameters(call, &query)?;
 
-        if let Some(expected) =
-            context.headers().get("x-amz-expected-bucket-owner").filter(|_| call != "CreateBucket")
-        {
+        if let Some(expected) = context.headers().get("x-amz-expected-bucket-owner") {
             store.check_owner(&self.target.bucket, &String::from_utf8_lossy(expected.as_bytes())).await?;
         }
         Ok(())

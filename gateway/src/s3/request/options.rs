@@ -1,18 +1,21 @@
 //! Refuses the headers and parameters that a call would ignore, although a client relies on their effect.
-//! Those that are not listed here are hints, such as a storage class, or mean nothing.
+//!
+//! A header `x-amz-*` or `if-*` passes only to the calls that are listed for it. So one that the gateway does not
+//! know, or that Amazon adds later, fails a call that changes something.
 
 use crate::http::Parameters;
 use crate::s3::errors::{Result, refuse};
 use crate::s3::payload;
 use hyper::HeaderMap;
+use s3s::dto::{Timestamp, TimestampFormat};
 
 /// The calls that describe a new object.
 const CREATING: &[&str] = &["PutObject", "CopyObject", "CreateMultipartUpload"];
+const COPYING: &[&str] = &["CopyObject", "UploadPartCopy"];
 const WITH_ACL: &[&str] =
     &["PutObject", "CopyObject", "CreateMultipartUpload", "CreateBucket", "PutBucketAcl", "PutObjectAcl"];
-const CONDITIONAL: &[&str] = &["PutObject", "CopyObject", "CompleteMultipartUpload", "DeleteObject"];
-/// Some clients repeat the upload's header with each part.
-const WITH_ENCRYPTION: &[&str] = &[
+/// Some clients repeat the upload's headers with each part.
+const WRITING: &[&str] = &[
     "PutObject",
     "CopyObject",
     "CreateMultipartUpload",
@@ -20,34 +23,62 @@ const WITH_ENCRYPTION: &[&str] = &[
     "UploadPartCopy",
     "CompleteMultipartUpload",
 ];
+const FETCHING: &[&str] = &["GetObject", "HeadObject"];
 
-/// The beginnings of headers' names, each with the calls that honour it. The first match counts.
-const HONOURED: [(&str, &[&str]); 18] = [
-    ("x-amz-acl", WITH_ACL),
-    ("x-amz-grant-", WITH_ACL),
-    ("x-amz-object-lock-", CREATING),
-    ("x-amz-bucket-object-lock-enabled", &["CreateBucket"]),
-    ("x-amz-server-side-encryption-", &[]),
-    ("x-amz-server-side-encryption", WITH_ENCRYPTION),
-    ("x-amz-copy-source-server-side-encryption", &[]),
-    ("x-amz-copy-source-range", &["UploadPartCopy"]),
-    ("x-amz-if-match-size", &["DeleteObject"]),
-    ("x-amz-if-match-last-modified-time", &["DeleteObject"]),
-    ("x-amz-if-match-", &[]),
-    ("x-amz-object-ownership", &[]),
-    ("x-amz-mfa", &[]),
-    ("x-amz-rename-source", &[]),
-    ("x-amz-website-redirect-location", &[]),
-    ("x-amz-write-offset-bytes", &[]),
-    ("x-amz-bucket-namespace", &[]),
-    ("content-range", &[]),
+/// Headers, and the calls that honour them. A name may have several rows.
+const HONOURED: &[(&[&str], &[&str])] = &[
+    (&["if-match", "if-none-match", "if-unmodified-since"], WRITING),
+    (&["if-match", "if-none-match", "if-unmodified-since"], &["DeleteObject"]),
+    (&["if-match", "if-unmodified-since"], FETCHING),
+    (&["x-amz-acl", "x-amz-grant-full-control", "x-amz-grant-read", "x-amz-grant-read-acp"], WITH_ACL),
+    (&["x-amz-grant-write", "x-amz-grant-write-acp"], WITH_ACL),
+    (&["x-amz-bucket-object-lock-enabled"], &["CreateBucket"]),
+    (&["x-amz-copy-source", "x-amz-source-expected-bucket-owner"], COPYING),
+    (&["x-amz-copy-source-if-match", "x-amz-copy-source-if-none-match"], COPYING),
+    (&["x-amz-copy-source-if-modified-since", "x-amz-copy-source-if-unmodified-since"], COPYING),
+    (&["x-amz-copy-source-range"], &["UploadPartCopy"]),
+    (&["x-amz-if-match-last-modified-time", "x-amz-if-match-size"], &["DeleteObject"]),
+    (&["x-amz-mp-object-size"], &["CompleteMultipartUpload"]),
+    (&["x-amz-object-lock-legal-hold", "x-amz-object-lock-mode"], CREATING),
+    (&["x-amz-object-lock-retain-until-date", "x-amz-tagging"], CREATING),
+    (&["x-amz-server-side-encryption"], WRITING),
+    (&["x-amz-transition-default-minimum-object-size"], &["PutBucketLifecycleConfiguration"]),
 ];
+
+/// The beginnings of the headers that any call may have: they are handled for all calls, or promise nothing.
+const GENERAL: &[&str] = &[
+    "x-amz-algorithm",
+    "x-amz-api-version",
+    "x-amz-bucket-object-lock-token",
+    "x-amz-bypass-governance-retention",
+    "x-amz-checksum-",
+    "x-amz-content-sha256",
+    "x-amz-credential",
+    "x-amz-date",
+    "x-amz-decoded-content-length",
+    "x-amz-expected-bucket-owner",
+    "x-amz-meta-",
+    "x-amz-metadata-directive",
+    "x-amz-request-payer",
+    "x-amz-sdk-",
+    "x-amz-security-token",
+    "x-amz-signature",
+    "x-amz-storage-class",
+    "x-amz-tagging-directive",
+    "x-amz-trailer",
+    "x-amz-user-agent",
+];
+
+/// The beginnings of the headers that a read must honour. Without any other, it only returns more.
+const BINDING_READS: [&str; 4] =
+    ["if-match", "if-unmodified-since", "x-amz-if-match", "x-amz-server-side-encryption"];
 
 /// Whether a header only states what holds anyway.
 fn is_default(name: &str, value: &[u8]) -> bool {
     match name {
         "x-amz-acl" => matches!(value, b"" | b"private" | b"bucket-owner-full-control"),
         "x-amz-object-ownership" => value == b"ObjectWriter",
+        "x-amz-tagging" => value.is_empty(),
         "x-amz-bucket-namespace" => value == b"global",
         "x-amz-bucket-object-lock-enabled" | "x-amz-server-side-encryption-bucket-key-enabled" => {
             value.eq_ignore_ascii_case(b"false")
@@ -60,26 +91,43 @@ fn is_read(call: &str) -> bool {
     ["Get", "Head", "List"].into_iter().any(|verb| call.starts_with(verb))
 }
 
+fn is_binding(call: &str, name: &str) -> bool {
+    let begins = |beginning: &&str| name.starts_with(*beginning);
+    if is_read(call) {
+        return BINDING_READS.iter().any(begins);
+    }
+    ["x-amz-", "if-", "content-range"].iter().any(begins) && !GENERAL.iter().any(begins)
+}
+
+/// Whether the code that honours a header could take this value for no header.
+fn is_unreadable(call: &str, name: &str, value: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(value);
+    match name {
+        "if-unmodified-since" => {
+            !is_read(call) && Timestamp::parse(TimestampFormat::HttpDate, &text).is_err()
+        }
+        "x-amz-acl" => !text.is_ascii(),
+        _ => false,
+    }
+}
+
 pub fn check_headers(call: &str, headers: &HeaderMap) -> Result<()> {
     for (name, value) in headers {
         let name = name.as_str();
         if name == "x-amz-server-side-encryption" && is_read(call) {
             refuse!(InvalidArgument, "The header {name} is only for uploads.");
         }
+        if !is_binding(call, name) || is_default(name, value.as_bytes()) {
+            continue;
+        }
 
-        let is_ignored = match name {
-            // Some clients repeat the upload's condition with each part.
-            "if-match" | "if-none-match" | "if-unmodified-since" => {
-                let is_step_of_upload = call.contains("Upload") && call != "AbortMultipartUpload";
-                !is_read(call) && !CONDITIONAL.contains(&call) && !is_step_of_upload
-            }
-            _ => HONOURED
-                .iter()
-                .find(|(beginning, _)| name.starts_with(beginning))
-                .is_some_and(|(_, calls)| !calls.contains(&call) && !is_default(name, value.as_bytes())),
-        };
-        if is_ignored {
+        if !HONOURED.iter().any(|(names, calls)| names.contains(&name) && calls.contains(&call)) {
             refuse!(NotImplemented, "The header {name} is not supported in {call}.");
+        }
+        let is_list = name.ends_with("match") || name.starts_with("x-amz-grant-");
+        let is_repeated = !is_list && headers.get_all(name).iter().count() > 1;
+        if is_repeated || is_unreadable(call, name, value.as_bytes()) {
+            refuse!(InvalidArgument, "The header {name} needs one valid value.");
         }
     }
     if is_read(call) { Ok(()) } else { payload::check_checksum_headers(headers) }
@@ -129,6 +177,12 @@ mod tests {
             ("PutObject", "x-amz-checksum-sha512: a", "NotImplemented"),
             ("CopyObject", "x-amz-copy-source-range: bytes=0-0", "NotImplemented"),
             ("PutObjectTagging", "if-match: a", "NotImplemented"),
+            ("CompleteMultipartUpload", "x-amz-tagging: a=b", "NotImplemented"),
+            ("PutObject", "x-amz-object-lock-retain-until: 2030", "NotImplemented"),
+            ("PutObject", "x-amz-copy-source-if-match: a", "NotImplemented"),
+            ("PutObject", "if-unmodified-since: yesterday", "InvalidArgument"),
+            ("GetObjectTagging", "if-match: a", "NotImplemented"),
+            ("GetObject", "x-amz-te: append-md5", "OK"),
             ("DeleteObject", "x-amz-mfa: 1 2", "NotImplemented"),
             ("GetObject", "x-amz-server-side-encryption: AES256", "InvalidArgument"),
         ] {

@@ -10,7 +10,7 @@ use hyper::{HeaderMap, StatusCode, header};
 use parking_lot::Mutex;
 use s3s::{S3Error, S3Result, s3_error};
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// Enough to complete an upload of 10,000 parts with checksums.
 pub const XML_BYTES_MAX: usize = 4 << 20;
@@ -29,37 +29,45 @@ impl Fault {
     }
 }
 
+/// A request's XML, once the library has read it. It travels as an extension of the request.
+#[derive(Clone, Default)]
+pub struct RawDocument(Arc<OnceLock<Vec<u8>>>);
+
+impl RawDocument {
+    pub fn get(&self) -> Option<&[u8]> {
+        self.0.get().map(Vec::as_slice)
+    }
+}
+
 struct Check {
     left: usize,
     digests: Option<Digests>,
-    /// The two bytes before the next piece.
-    last: [u8; 2],
+    received: Vec<u8>,
+    document: RawDocument,
 }
 
 impl Check {
     /// The last piece fails, because the library may not read beyond it.
     fn pass(&mut self, piece: &[u8]) -> Result<()> {
-        // The library drops CDATA, which would make a rule for one prefix expire the whole bucket.
-        for &byte in piece {
-            if self.last == *b"<!" && byte == b'[' {
-                refuse!(MalformedXML, "CDATA sections are not supported.");
-            }
-            self.last = [self.last[1], byte];
+        self.received.extend(piece);
+        self.left = self.left.saturating_sub(piece.len());
+        if self.left > 0 {
+            return Ok(());
         }
 
-        self.left = self.left.saturating_sub(piece.len());
-        if let Some(digests) = &mut self.digests {
-            digests.update(piece);
-        }
-        if let Some(digests) = self.digests.take_if(|_| self.left == 0) {
+        let xml = std::mem::take(&mut self.received);
+        if let Some(mut digests) = self.digests.take() {
+            digests.update(&xml);
             digests.verify(&HeaderMap::new())?;
         }
+        super::document::check(&xml)?;
+        self.document.0.get_or_init(|| xml);
         Ok(())
     }
 }
 
 /// `completes_upload`: the checksum is the object's, and not the body's.
-pub fn watch(request: Request, completes_upload: bool) -> Result<(Request, Fault)> {
+pub fn watch(mut request: Request, completes_upload: bool) -> Result<(Request, Fault)> {
     let fault = Fault::default();
     let length = text_header(request.headers(), header::CONTENT_LENGTH).and_then(|text| text.parse().ok());
     let Some(left @ 1..) = length else { return Ok((request, fault)) };
@@ -72,7 +80,9 @@ pub fn watch(request: Request, completes_upload: bool) -> Result<(Request, Fault
         headers if completes_upload => Some(Digests::of_md5(headers)?),
         headers => Some(Digests::new(headers)?),
     };
-    let mut check = Check { left, digests, last: [0; 2] };
+    let document = RawDocument::default();
+    request.extensions_mut().insert(document.clone());
+    let mut check = Check { left, digests, received: Vec::new(), document };
 
     let recorded = fault.clone();
     *fault.0.lock() = Some(s3_error!(IncompleteBody, "The body is cut off, or does not match its SHA-256."));

@@ -103,6 +103,11 @@ impl Labels {
         let time_ns = now_ns.max(time_after(self.current.as_ref())).max(time_after(self.archived.first()));
         Label { time_ns, random: rand::random(), is_marker, is_null }
     }
+
+    /// The same for a label that was chosen earlier. Its id still names it if it needs a later time.
+    pub fn next_as(&self, label: Label) -> Label {
+        Label { random: label.random, ..self.next(label.time_ns, label.is_marker, label.is_null) }
+    }
 }
 
 pub struct History {
@@ -167,7 +172,7 @@ impl Slot<'_> {
     async fn read_null(&self, dir: &Inode) -> Result<Option<(Inode, Label)>> {
         let unknown = Label { is_null: true, ..Label::default() };
         let Some(file) = found(dir.child(&self.version_name(unknown)).await)? else { return Ok(None) };
-        let Some(object) = Object::load(file, &self.store.tenant.attributes).await? else { return Ok(None) };
+        let Some(object) = self.load_twin(file).await? else { return Ok(None) };
 
         // The user may not be able to read its record.
         let time_ns = nanos(object.mtime().unwrap_or_default());
@@ -202,11 +207,15 @@ impl Slot<'_> {
 
     /// A locked file's record cannot change, so later tags are an attribute of their own.
     async fn load_archived(&self, file: Option<Inode>) -> Result<Option<Object>> {
-        let attributes = &self.store.tenant.attributes;
         let Some(file) = file.filter(Inode::is_file) else { return Ok(None) };
-        let Some(mut object) = Object::load(file, attributes).await? else { return Ok(None) };
+        let Some(mut object) = self.load_twin(file).await? else { return Ok(None) };
 
-        if let Some(json) = found(attributes.get(&object.inode, S3_TAGS_XATTR).await)?.flatten() {
+        let attributes = if object.is_in_session() {
+            &self.store.tenant.attributes
+        } else {
+            &self.store.gateway.tenants.own_attributes
+        };
+        if let Some(json) = found(attributes.get(object.readable(), S3_TAGS_XATTR).await)?.flatten() {
             object.record =
                 Record { tags: serde_json::from_slice(&json).unwrap_or_default(), ..object.record };
         }

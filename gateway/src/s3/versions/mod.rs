@@ -8,6 +8,7 @@
 //! 2. It gives the key to the new file, on condition that the present object still has it.
 //! 3. It archives the new file's twin, and answers.
 
+mod access;
 mod archive;
 pub mod file_versions;
 mod history;
@@ -36,6 +37,19 @@ pub struct Selected {
     pub object: Object,
     pub id: Option<String>,
     label: Option<Label>,
+}
+
+impl Selected {
+    /// For a caller who can reach only this current object. None: the id names another version.
+    pub fn of_shared(bucket: &Bucket, object: Object, id: Option<&str>) -> Option<Self> {
+        let label = stored_label(&object);
+        let is_named = |id| label.map_or(id == label::NULL_ID, |label| label.has_id(id));
+        // No lock protects the file that has the key, so it cannot stand in for a locked version.
+        if id.is_some_and(|id| !is_named(id) || bucket.has_object_lock()) {
+            return None;
+        }
+        Some(Self { object, id: label.map(Label::id), label: None })
+    }
 }
 
 /// The files of one version, for a change of its tags, its ACL or its lock. At least one exists.
@@ -116,14 +130,9 @@ impl Slot<'_> {
         let (label, object) = match self.history().await {
             Ok(history) => {
                 let label = history.choose(Some(id))?;
-                // A `chmod` of the file does not reach its twin. It must not hide a locked one.
-                if let Some(current) = history.current.as_ref().filter(|current| current.inode.is_file())
-                    && history.labels.current == Some(label)
-                    && !self.bucket.has_object_lock()
-                {
-                    found(current.inode.read().await)?;
-                }
-                (label, self.version(&history, label).await?.ok_or_else(no_such_version)?)
+                let object = self.version(&history, label).await?.ok_or_else(no_such_version)?;
+                self.check_file_readable(&history, label, &object).await?;
+                (label, object)
             }
             // No lock protects the file that has the key, so it cannot stand in for a locked version.
             Err(error) if error.is_denial() && !self.bucket.has_object_lock() => {
@@ -158,14 +167,14 @@ impl Slot<'_> {
             || id.is_some_and(|id| file_versions::number(id) != u64::MAX)
     }
 
-    /// The twin of a selected version, if the user can reach it.
+    /// The twin of a selected version, if the user can reach it. It is only for reading.
     pub async fn twin_of(&self, selected: &Selected) -> Result<Option<Inode>> {
         let (Some(label), Some(Some(dir))) = (selected.label, unless_denied(self.archive_dir().await)?)
         else {
             return Ok(None);
         };
         let twin = unless_denied(self.archived_in(&dir, label).await)?.flatten();
-        Ok(twin.map(|twin| twin.inode))
+        Ok(twin.map(|twin| twin.readable().clone()))
     }
 
     async fn try_twin_to_lock(&self, id: Option<&str>) -> Result<Inode> {
@@ -268,6 +277,6 @@ impl Store<'_> {
 
         self.configure_if(name, Some(&dto::VersioningConfiguration { mfa_delete: None, status }), check)
             .await?;
-        self.ensure_archive(&self.bucket(name).await?).await.map(drop)
+        self.seal_twins(self.ensure_archive(&self.bucket(name).await?).await?).await
     }
 }

@@ -15,7 +15,6 @@ use crate::s3::slot::{Attempts, Slot};
 use dfs_client::Replacing;
 use dfs_client::v1::retention::Mode;
 use dfs_client::v1::{ChangeLock, Retention};
-use dfs_proto::posix::attr::FLAG_IMMUTABLE;
 
 impl Slot<'_> {
     pub fn next_label(&self, history: &History, is_marker: bool) -> Label {
@@ -26,6 +25,7 @@ impl Slot<'_> {
     /// Archives the current object before another version follows it. While versioning is suspended, the
     /// version `null` is replaced instead.
     pub async fn retire(&self, history: &History) -> Result<()> {
+        self.narrow_twins(history).await?;
         let is_replaced = self.bucket.versioning == Versioning::Suspended
             && history.labels.current.is_some_and(|label| label.is_null);
         if is_replaced { Ok(()) } else { self.preserve(history).await }
@@ -40,6 +40,9 @@ impl Slot<'_> {
             }
         };
         if history.current.is_none() && !conditions.is_empty() {
+            if history.labels.all().next().is_some() {
+                conditions.check_marker()?;
+            }
             return Ok(None);
         }
 
@@ -101,16 +104,19 @@ impl Slot<'_> {
     ) -> Result<Option<Label>> {
         let history = self.history().await?;
         let Some(label) = history.labels.find(id) else { return Ok(None) };
-        if !label.is_marker && !conditions.is_empty() {
+        if label.is_marker {
+            conditions.check_marker()?;
+        } else if !conditions.is_empty() {
             let Some(object) = self.version(&history, label).await? else { return Ok(None) };
             conditions.check(&object).await?;
         }
         self.check_may_change().await?;
+        self.narrow_twins(&history).await?;
 
         // The key goes first, so that a repeated request still finds the id, and no put archives the version
         // again. But only the masters can say whether a lock has ended.
         let twin = self.archived(&history, label).await?;
-        let may_be_locked = twin.is_some_and(|twin| twin.inode.attr().flags & FLAG_IMMUTABLE != 0);
+        let may_be_locked = twin.is_some_and(|twin| twin.is_locked());
         let mut installed = None;
         if may_be_locked {
             self.delete_archived(&history, label, bypasses).await?;
@@ -156,7 +162,7 @@ impl Slot<'_> {
         let name = self.version_name(history.labels.find_archived(label).copied().unwrap_or(label));
 
         if bypasses {
-            let lock = twin.inode.object_lock().await?;
+            let lock = twin.readable().object_lock().await?;
             let is_governed = lock.retention.is_some_and(|retention| retention.mode() == Mode::Governance);
             if is_governed && !lock.legal_hold {
                 let retention = Some(Retention::default());

@@ -10,7 +10,7 @@ use crate::s3::object::Object;
 use crate::s3::record::{Content, Record};
 use crate::s3::slot::{Attempts, Slot};
 use dfs_client::v1::ChangeLock;
-use dfs_client::{ErrorCode, Replacing};
+use dfs_client::{ErrorCode, FsResult, Inode, Replacing};
 
 /// A twin that has no name yet.
 pub struct Twin {
@@ -19,12 +19,24 @@ pub struct Twin {
     lock: Option<ChangeLock>,
 }
 
+/// Gives a copy the owner and the permissions of its source, which may be a twin.
+async fn inherit_unsealed(draft: &Draft, source: &Inode) -> FsResult<()> {
+    draft.file.inode().await?.inherit(source).await?;
+    if !source.attr().has_acl {
+        return Ok(());
+    }
+
+    let copy = draft.file.inode().await?;
+    let access = Access::load(source).await?;
+    access.clone().within(&access, copy.attr().gid == source.attr().gid).store(&copy).await
+}
+
 impl Slot<'_> {
     /// A copy by reference, with the source's permissions, time and record.
     pub(super) async fn duplicate(&self, source: &Object, label: Label) -> Result<(Draft, Record)> {
         let mut draft = self.create_draft().await?;
         if source.inode.is_file() {
-            draft.append_range(&source.inode.read().await?, 0..source.size()).await?;
+            source.append_to(&mut draft, &source.readable().read().await?, 0..source.size()).await?;
         }
 
         let mut record = source.record.clone();
@@ -33,7 +45,7 @@ impl Slot<'_> {
 
         // Last, because the mode may forbid writing the record.
         if source.inode.is_file() {
-            draft.file.inode().await?.inherit(&source.inode).await?;
+            inherit_unsealed(&draft, &source.inode).await?;
         }
         Ok((draft, record))
     }
@@ -42,8 +54,8 @@ impl Slot<'_> {
     pub async fn make_twin(&self, source: &Object, label: Label, lock: Option<ChangeLock>) -> Result<Twin> {
         let (draft, _) = self.duplicate(source, label).await?;
         let file = draft.file.inode().await?;
-        if self.is_behind_closed_dir().await? {
-            Access::of_mode(0o600).store(&file).await?;
+        if file.attr().mode & 0o077 != 0 {
+            self.access_for_twin(&file).await?.store_sealed(&file).await?;
         }
 
         draft.sync().await?;
@@ -56,7 +68,7 @@ impl Slot<'_> {
     /// Whether a directory on the key's path keeps out users whom the archive would admit.
     pub async fn is_behind_closed_dir(&self) -> Result<bool> {
         let mut parent = self.bucket.dir.clone();
-        for name in self.key.split_inclusive('/').filter_map(|part| part.strip_suffix('/')) {
+        for name in self.dir_names() {
             let Some(dir) = found(parent.child(name.as_bytes()).await)? else { break };
             let for_all = SEARCH << 3 | SEARCH;
             let is_open = dir.attr().mode & for_all == for_all && !dir.attr().has_acl;
