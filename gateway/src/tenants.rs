@@ -131,8 +131,8 @@ impl Tenants {
         self.identities.get(&self.admin, &self.user).await
     }
 
-    /// The whole namespace, as root. The masters check nothing here, so no caller's request may read or
-    /// write a file's data through it.
+    /// The whole namespace, as root. The masters check nothing here, so no caller's request may write a
+    /// file's data through it. S3 reads granted objects and sealed versions in this session, but not as root.
     pub async fn own_fs(&self) -> FsResult<&FileSystem> {
         let connect =
             async { Ok(FileSystem::connect(self.own_config.clone()).await?.as_user(Cred::default())) };

@@ -1,5 +1,6 @@
 //! Lifecycle rules: objects, old versions and unfinished uploads that expire.
 
+mod calls;
 mod expiry;
 mod rules;
 mod sweeper;
@@ -8,16 +9,15 @@ pub use sweeper::sweep;
 
 use super::Store;
 use super::bucket::Bucket;
-use super::errors::{Result, custom};
+use super::errors::Result;
 use super::object::Object;
 use super::slot::Slot;
 use super::versions::stored_label;
 use crate::files::found;
 use crate::http;
 use chrono::DateTime;
-use hyper::{HeaderMap, StatusCode};
+use hyper::HeaderMap;
 use rules::{Rules, Subject};
-use s3s::dto::{self, BucketLifecycleConfiguration as Configuration};
 
 fn rules_of(bucket: &Bucket, day_s: u64) -> Option<Rules> {
     Rules::parse(&bucket.settings.get()?, day_s).ok()
@@ -57,10 +57,12 @@ impl Slot<'_> {
 
 impl Store<'_> {
     /// `x-amz-expiration`, if a rule applies to this current object.
-    pub fn expiration_header(&self, bucket: &Bucket, key: &str, object: &Object) -> HeaderMap {
+    pub async fn expiration_header(&self, bucket: &Bucket, key: &str, object: &Object) -> HeaderMap {
         let mut headers = HeaderMap::new();
         if let Some(rules) = rules_of(bucket, self.gateway.config.lifecycle_day_s)
-            && let Some((end_ms, id)) = rules.expiry(subject(key, object), created_ms(object))
+            && let Ok(slot) = self.slot(bucket, key)
+            && let Ok(since_ms) = slot.arrived_ms(object).await
+            && let Some((end_ms, id)) = rules.expiry(subject(key, object), since_ms)
             && let Some(date) = DateTime::from_timestamp_millis(end_ms.cast_signed())
         {
             let date = date.to_rfc2822().replace("+0000", "GMT");
@@ -68,42 +70,5 @@ impl Store<'_> {
             http::set(&mut headers, "x-amz-expiration", &value);
         }
         headers
-    }
-
-    pub async fn get_bucket_lifecycle_configuration(
-        &self,
-        input: dto::GetBucketLifecycleConfigurationInput,
-    ) -> Result<dto::GetBucketLifecycleConfigurationOutput> {
-        let Some(Configuration { rules }) = self.setting(&input.bucket).await? else {
-            return Err(custom(
-                StatusCode::NOT_FOUND,
-                "NoSuchLifecycleConfiguration",
-                "The bucket has no rules.",
-            )
-            .into());
-        };
-        Ok(dto::GetBucketLifecycleConfigurationOutput { rules: Some(rules), ..Default::default() })
-    }
-
-    pub async fn put_bucket_lifecycle_configuration(
-        &self,
-        input: dto::PutBucketLifecycleConfigurationInput,
-    ) -> Result<dto::PutBucketLifecycleConfigurationOutput> {
-        let mut configuration = input.lifecycle_configuration.unwrap_or_default();
-        for rule in &mut configuration.rules {
-            rule.id.get_or_insert_with(|| format!("{:016x}", rand::random::<u64>()));
-        }
-
-        Rules::parse(&configuration, self.gateway.config.lifecycle_day_s)?;
-        self.configure(&input.bucket, Some(&configuration)).await?;
-        Ok(dto::PutBucketLifecycleConfigurationOutput::default())
-    }
-
-    pub async fn delete_bucket_lifecycle(
-        &self,
-        input: dto::DeleteBucketLifecycleInput,
-    ) -> Result<dto::DeleteBucketLifecycleOutput> {
-        self.configure::<Configuration>(&input.bucket, None).await?;
-        Ok(dto::DeleteBucketLifecycleOutput {})
     }
 }
