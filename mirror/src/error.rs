@@ -11,8 +11,11 @@ pub enum Error {
     Source(#[source] FsError),
     #[error("at the target: {0}")]
     Target(#[from] FsError),
-    #[error("more than {0} files of the source are unreadable")]
+    #[error("more than {0} files of the source are unreadable, or directories too deep")]
     TooManyMissing(usize),
+    /// The next pass compares everything, and can begin at once.
+    #[error("files have moved into or out of a tree that is too deep for the target")]
+    NeedsFullComparison,
     #[error(transparent)]
     Refused(#[from] Refusal),
 }

@@ -1,8 +1,11 @@
 //! The list of the files that a pass could not read. It is a file in the target, and so part of the pass's
 //! snapshot. Each line has the path, the cause, the inode number and the unreadable offset, with tabs between.
+//!
+//! It also has the directories that are too deep for the target. Their paths end with a slash, and their level
+//! takes the place of the offset.
 
 use crate::error::{Error, Result, shown};
-use crate::plan::names;
+use crate::plan::{depth, names};
 use crate::site::{ROOT, Site};
 use dfs_client::{OpenFlags, Privileges};
 use dfs_proto::v1::{Attr, Create, ErrorCode, Kind, MirrorPass, SetAttr, SnapshotChange};
@@ -12,6 +15,8 @@ use std::collections::BTreeMap;
 /// Beyond these bounds a pass fails: the source is down, and not damaged.
 const FILES_MAX: usize = 100_000;
 const LIST_BYTES_MAX: u64 = 32 << 20;
+/// How much is listed of the path of a directory that is too deep.
+const DEEP_PATH_MAX: usize = 160;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -31,6 +36,21 @@ impl MissingFile {
             ino: change.ino,
             offset,
         }
+    }
+
+    pub(crate) fn too_deep(change: &SnapshotChange) -> Self {
+        let level = depth::level(&change.path);
+        let path = match change.path.get(..DEEP_PATH_MAX) {
+            Some(start) => format!("{}.../", shown(start)),
+            None => format!("{}/", shown(&change.path)),
+        };
+        let cause = format!("a directory at level {level} is too deep for the target");
+        Self { path, cause, ino: change.ino, offset: level }
+    }
+
+    /// None: it is an unreadable file.
+    pub(crate) fn too_deep_level(&self) -> Option<u64> {
+        self.path.ends_with('/').then_some(self.offset)
     }
 
     fn line(&self) -> String {

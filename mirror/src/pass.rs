@@ -13,13 +13,14 @@ use crate::error::{Error, Refusal, Result};
 use crate::fetch::{Fetcher, OPEN_FILES_MAX};
 use crate::link::Link;
 use crate::missing::{MissingFile, MissingList};
+use crate::plan::depth::{self, Verdict};
 use crate::plan::names::{self, Name, Role, closest_snapshot};
 use crate::site::{ROOT, Site, unless};
 use bytes::Bytes;
 use dfs_proto::InodeNo;
 use dfs_proto::v1::mirror_progress::Stage;
 use dfs_proto::v1::snapshot_change::Action;
-use dfs_proto::v1::{Attr, ChangePage, ChangesQuery, ErrorCode, MirrorPass, MirrorProgress};
+use dfs_proto::v1::{Attr, ChangePage, ChangesQuery, ErrorCode, Kind, MirrorPass, MirrorProgress};
 use futures::future::try_join_all;
 use futures::{Stream, TryStreamExt};
 use std::collections::{BTreeMap, BTreeSet};
@@ -73,6 +74,7 @@ pub(crate) async fn run(source: &Site, claim: &mut Claim, link: &Link, received:
 
     let missing = MissingList::load(target, own.nonce, progress.list_bytes).await?;
     let lacking = target.missing_files(&base.clone().unwrap_or_default()).await?;
+    let too_deep = lacking.iter().chain(missing.files.values()).find_map(MissingFile::too_deep_level);
     let lacking: BTreeMap<_, _> = lacking.into_iter().map(|file| (file.ino, file.offset)).collect();
 
     let snapshots = target.snapshots().await?;
@@ -101,6 +103,7 @@ pub(crate) async fn run(source: &Site, claim: &mut Claim, link: &Link, received:
         received,
         saved_at: Instant::now(),
     };
+    pass.applier.too_deep.set(too_deep);
     pass.run_stages(base.map_or(0, |base| base.source_root), &lacking).await?;
     pass.finish(own, name).await
 }
@@ -144,6 +147,7 @@ impl<'p> Pass<'p> {
     /// Applies a change list from the cursor to its end. Later pages are fetched meanwhile.
     async fn copy(&mut self, query: ChangesQuery, skipped: &BTreeMap<u64, u64>) -> Result {
         let fetcher = self.fetcher;
+        let too_deep = self.applier.too_deep.get();
         let pages = fetcher
             .source
             .pages(query, self.progress.cursor.clone(), async || fetcher.link.page_bytes().await);
@@ -153,6 +157,9 @@ impl<'p> Pass<'p> {
         let fetches = pages.map_err(Error::Source).map_ok(async |mut page: ChangePage| {
             let place = room.acquire().await;
             page.changes.retain(|change| !skipped.contains_key(&change.ino));
+            if let Some(level) = too_deep {
+                page.changes.retain(|change| depth::judge(change, level) != Verdict::Skip);
+            }
             Ok((fetcher.page(page.changes).await?, page.next, place))
         });
 
@@ -172,7 +179,8 @@ impl<'p> Pass<'p> {
                     self.progress.data_bytes += update.data_bytes();
                 }
                 self.missing.add(fetcher.target, missing).await?;
-                self.applier.page(updates).await?;
+                let left_out = self.applier.page(updates).await?;
+                self.missing.add(fetcher.target, left_out).await?;
 
                 self.progress.cursor = next;
                 if !self.progress.cursor.is_empty() && self.saved_at.elapsed() >= CHECKPOINT_INTERVAL {
@@ -208,7 +216,22 @@ impl<'p> Pass<'p> {
         let mut pages = pin!(self.names_of(inodes.clone()));
         while let Some(page) = pages.try_next().await? {
             let names = page.changes.iter().filter(|change| change.action() == Action::Added);
-            let probes = names.filter_map(|name| Some(self.fetcher.probe(name, *untried.remove(&name.ino)?)));
+            let (dirs, files): (Vec<_>, Vec<_>) =
+                names.partition(|name| name.attr.is_some_and(|attr| attr.kind() == Kind::Dir));
+            for dir in dirs {
+                match self.applier.judge(dir) {
+                    Verdict::ListAsMissing => {
+                        self.missing.add(self.fetcher.target, [MissingFile::too_deep(dir)]).await?;
+                    }
+                    // It has moved below another directory that is too deep.
+                    Verdict::Skip => {}
+                    _ => return Err(Error::NeedsFullComparison),
+                }
+            }
+
+            let probes = files
+                .into_iter()
+                .filter_map(|name| Some(self.fetcher.probe(name, *untried.remove(&name.ino)?)));
             let missing = try_join_all(probes).await?;
             self.missing.add(self.fetcher.target, missing.into_iter().flatten()).await?;
         }

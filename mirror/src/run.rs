@@ -138,6 +138,11 @@ impl<'m> Mirror<'m> {
         {
             self.abandon_if_source_has_shrunk().await.map_err(Error::Source)?;
         }
+        if matches!(result, Err(Error::NeedsFullComparison)) {
+            self.claim.row.base = None;
+            self.claim.row.progress = None;
+            self.claim.save().await?;
+        }
         let report = result?;
 
         self.prune(&self.source.survey().await.map_err(Error::Source)?).await?;

@@ -11,14 +11,18 @@ pub mod clear;
 mod contents;
 
 use crate::error::{Error, Result, shown};
+use crate::missing::MissingFile;
+use crate::plan::depth::{self, Verdict};
 use crate::plan::names;
 use crate::site::{ROOT, Site, unless};
 use bytes::Bytes;
 use dfs_client::{DirectoryTurns, OpenFile, OpenFlags};
+use dfs_proto::limits::LINK_MAX;
 use dfs_proto::v1::snapshot_change::Action;
 use dfs_proto::v1::{Attr, Create, ErrorCode, Kind, SetAttr, SnapshotChange};
 use dfs_proto::{FsError, FsResult, InodeNo};
 use futures::{StreamExt, TryStreamExt};
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -97,6 +101,18 @@ fn names_of(path: &[u8]) -> FsResult<Vec<&[u8]>> {
     Ok(names)
 }
 
+fn creation(change: &SnapshotChange) -> Create {
+    let attr = change.attr.unwrap_or_default();
+    let open = attr.kind() == Kind::File && attr.size > 0 && change.contents.is_some();
+    Create {
+        kind: attr.kind,
+        rdev: attr.rdev,
+        target: change.symlink_target.clone(),
+        open,
+        ..Create::default()
+    }
+}
+
 fn diverged() -> FsError {
     FsError::new(ErrorCode::ErrorConflict, "the tree does not match the last pass: use --resync")
 }
@@ -110,6 +126,9 @@ pub struct Applier<'a> {
     staging_name: String,
     staging: OnceCell<InodeNo>,
     turns: DirectoryTurns,
+    /// The first level at which the target has refused a directory. A confined identity cannot see how deep
+    /// the target lies, so this is learnt from a refusal.
+    pub too_deep: Cell<Option<u64>>,
 }
 
 impl<'a> Applier<'a> {
@@ -125,10 +144,17 @@ impl<'a> Applier<'a> {
             staging_name: names::staging(nonce),
             staging: OnceCell::new(),
             turns: DirectoryTurns::default(),
+            too_deep: Cell::new(None),
         })
     }
 
-    pub async fn page(&self, updates: Vec<Update>) -> Result {
+    pub fn judge(&self, change: &SnapshotChange) -> Verdict {
+        self.too_deep.get().map_or(Verdict::Apply, |level| depth::judge(change, level))
+    }
+
+    /// Returns the directories that are too deep.
+    pub async fn page(&self, updates: Vec<Update>) -> Result<Vec<MissingFile>> {
+        let missing = RefCell::new(Vec::new());
         let mut steps: BTreeMap<Step, BTreeMap<u64, Vec<Update>>> = BTreeMap::new();
         for update in updates {
             let step = Step::of(&update.change);
@@ -140,16 +166,43 @@ impl<'a> Applier<'a> {
         for queues in steps.into_values() {
             let run = async |queue: Vec<Update>| {
                 for update in queue {
-                    self.apply(&update).await.map_err(|error| match error {
+                    let left_out = self.apply_if_it_fits(&update).await.map_err(|error| match error {
                         Error::Target(error) => Error::Target(error.during(shown(&update.change.path))),
                         other => other,
                     })?;
+                    missing.borrow_mut().extend(left_out);
                 }
                 Ok::<_, Error>(())
             };
             futures::stream::iter(queues.into_values()).map(Ok).try_for_each_concurrent(AT_ONCE, run).await?;
         }
-        Ok(())
+        Ok(missing.into_inner())
+    }
+
+    async fn apply_if_it_fits(&self, update: &Update) -> Result<Option<MissingFile>> {
+        let change = &update.change;
+        let applied = match self.judge(change) {
+            Verdict::Apply => self.apply(update).await,
+            Verdict::Skip => Ok(()),
+            Verdict::ListAsMissing => return Ok(Some(MissingFile::too_deep(change))),
+            Verdict::CompareEverything => Err(Error::NeedsFullComparison),
+            Verdict::ApplyWithoutName => {
+                let (ino, file) = self.create_staged(change).await?;
+                contents::apply(self.target, self.origin, ino, file, update).await
+            }
+        };
+
+        match applied {
+            Err(Error::Target(error)) if error.code == ErrorCode::ErrorNameTooLong && is_dir(change) => {
+                // A rename would take a tree of the base too far down.
+                if change.other_path.is_some() {
+                    return Err(Error::NeedsFullComparison);
+                }
+                self.too_deep.set(Some(depth::level(&change.path)));
+                Ok(Some(MissingFile::too_deep(change)))
+            }
+            applied => applied.map(|()| None),
+        }
     }
 
     async fn apply(&self, update: &Update) -> Result {
@@ -259,23 +312,30 @@ impl<'a> Applier<'a> {
 
     /// Adds a name of a new inode.
     async fn add(&self, change: &SnapshotChange) -> FsResult<(InodeNo, Option<Arc<OpenFile>>)> {
-        let attr = change.attr.unwrap_or_default();
-        let open = attr.kind() == Kind::File && attr.size > 0 && change.contents.is_some();
-        let new = Create {
-            kind: attr.kind,
-            rdev: attr.rdev,
-            target: change.symlink_target.clone(),
-            open,
-            ..Create::default()
-        };
         let (dir, name) = self.place(change).await?;
-        if is_dir(change) || attr.nlink == 1 {
-            return self.create(dir, name, new).await;
+        let names = change.attr.unwrap_or_default().nlink;
+        if is_dir(change) || names == 1 {
+            return self.create(dir, name, creation(change)).await;
         }
 
-        let (staging, staged) = self.staged(change).await?;
-        let (ino, file) = self.create(staging, &staged, new).await?;
+        // A file with the most names has no room for its staged one, which therefore becomes its last.
+        let has_most_names = names >= LINK_MAX;
+        if has_most_names && let Some(present) = self.child(dir, name).await? {
+            return Ok((present, None));
+        }
+
+        let (ino, file) = self.create_staged(change).await?;
+        if has_most_names && self.target.client.getattr(ino).await?.nlink >= LINK_MAX {
+            let (staging, staged) = self.staged(change).await?;
+            self.target.client.rename(&ROOT, staging, &staged, dir, name, true, false).await?;
+            return Ok((ino, file));
+        }
         self.link(ino, dir, name).await.map(|()| (ino, file))
+    }
+
+    async fn create_staged(&self, change: &SnapshotChange) -> FsResult<(InodeNo, Option<Arc<OpenFile>>)> {
+        let (staging, staged) = self.staged(change).await?;
+        self.create(staging, &staged, creation(change)).await
     }
 
     /// Creates an inode that only root can use, or finds the one that an earlier attempt has created.
@@ -309,6 +369,9 @@ impl<'a> Applier<'a> {
 
     /// Takes a change from the list of a file's names, and removes that name instead of adding it.
     pub async fn omit(&self, change: &SnapshotChange) -> FsResult<()> {
+        if self.judge(change) != Verdict::Apply {
+            return Ok(());
+        }
         if change.action() == Action::Updated {
             return self.set_times(self.resolve(change, 0).await?, &change.attr.unwrap_or_default()).await;
         }

@@ -62,6 +62,8 @@ impl Args {
 
 /// Why an attempt has ended.
 enum Failure {
+    /// The pass is abandoned, and another one follows at once.
+    NeedsFullComparison,
     Transient(String),
     Final(CliError),
     Promoted,
@@ -108,6 +110,10 @@ impl Runner<'_> {
             let (error, is_final) = match Box::pin(self.attempt()).await {
                 Ok(()) => return Ok(()),
                 Err(Failure::Promoted) => return self.end_after_promotion(),
+                Err(Failure::NeedsFullComparison) => {
+                    self.disconnect().await;
+                    continue;
+                }
                 Err(Failure::Final(error)) => (error, true),
                 Err(Failure::Transient(line)) => (CliError::Failed(line), self.args.every.is_none()),
             };
@@ -172,6 +178,7 @@ impl Runner<'_> {
             Error::Refused(Refusal::Promoted | Refusal::Promoting) if self.has_claimed => {
                 return Failure::Promoted;
             }
+            Error::NeedsFullComparison => return Failure::NeedsFullComparison,
             // The other may be this mirror's own earlier session.
             Error::Refused(Refusal::Busy(_)) => !self.has_claimed,
             Error::Source(error) | Error::Target(error) => {

@@ -1,0 +1,68 @@
+"""Sources that reach a limit of the file system, which the target would pass."""
+
+import os
+
+from .pair import tree
+
+DEPTH_MAX = 1024
+LINK_MAX = 65_000
+# The levels of directories that fit below the target.
+ROOM = 2
+
+
+def nest(cluster, path, levels):
+    deepest = path + "/d" * levels
+    cluster.dfs("mkdir", "-p", deepest)
+    return deepest
+
+
+def test_a_tree_that_is_too_deep_stops_nothing_else(pair):
+    target = nest(pair.target, pair.path, DEPTH_MAX - ROOM - 2) + "/copy"
+    pair.arguments[1] = target
+    copy = pair.copy.parent / target.lstrip("/")
+    top = pair.original
+
+    def partial_pass(*expected):
+        pair.passes(status=1)
+        listed = pair.target.dfs("mirror", "status", target).stdout
+        assert all(f"{path}/" in listed for path in expected), listed
+        found = {str(path.relative_to(copy)) for path in copy.rglob("*")}
+        fitting = {path for path in top.rglob("*") if len(path.relative_to(top).parts) + path.is_dir() <= ROOM + 1}
+        assert {name for name in found if ".dfs-mirror" not in name} == {str(p.relative_to(top)) for p in fitting}
+        assert all((copy / p.relative_to(top)).read_text() == p.read_text() for p in fitting if p.is_file())
+
+    (top / "a/b/c/d").mkdir(parents=True)
+    (top / "z").mkdir()
+    for name in ("a/b/c/d/deep", "a/b/c/linked", "z/linked", "a/b/file"):
+        (top / name).write_text(name)
+    os.link(top / "a/b/c/linked", top / "z/up")
+    os.link(top / "z/linked", top / "a/b/c/down")
+    partial_pass("a/b/c")
+
+    (top / "report").write_text("report")
+    (top / "a/b/c/d/deep").write_text("changed")
+    (top / "a/b/c/e").mkdir()
+    partial_pass("a/b/c")
+
+    for name in ("z/up", "z/linked"):
+        (top / name).write_text("changed")
+    partial_pass("a/b/c")
+
+    for old, new, missing in [("a", "renamed", "renamed/b/c"), ("renamed/b", "b", "b/c/d"), ("b", "z/b", "z/b/c")]:
+        (top / old).rename(top / new)
+        partial_pass(missing)
+
+    (top / "z/b/c").rename(top / "c")
+    pair.passes()
+    assert tree(copy) == tree(top)
+
+
+def test_a_file_may_have_the_most_names(pair):
+    first = pair.original / "0"
+    first.write_text("data")
+    for number in range(1, LINK_MAX):
+        os.link(first, pair.original / str(number))
+
+    pair.passes()
+
+    assert ((pair.copy / "0").stat().st_nlink, (pair.copy / "0").read_text()) == (LINK_MAX, "data")
