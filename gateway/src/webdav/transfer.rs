@@ -122,6 +122,14 @@ impl Share {
         old: Option<&Inode>,
     ) -> FsResult<()> {
         let source = self.fs.inode(from).await?;
+        // A rename between two names of one file changes nothing, and would report a move.
+        if old.is_some_and(|old| old.attr().ino == source.attr().ino) {
+            return Err(FsError::new(
+                ErrorCode::ErrorNotPermitted,
+                "the source and the destination are one file",
+            ));
+        }
+
         match action.plan(source.is_dir(), old.map(Inode::is_dir)) {
             Plan::Rename => self.fs.rename(from, to).await,
             Plan::Displace => self.displace(from, to, old.is_some()).await,
@@ -175,8 +183,17 @@ impl Share {
 
     /// Returns the copy of a collection, which is still empty.
     async fn copy_inode(&self, source: &Inode, to: Vec<u8>) -> FsResult<Option<Collection>> {
-        if !source.is_dir() {
-            return self.copy_file(source, &to, false).await.map(|()| None);
+        match source.attr().kind() {
+            Kind::Dir => {}
+            Kind::File => return self.copy_file(source, &to, false).await.map(|()| None),
+            Kind::Symlink => {
+                let (dir, name) = files::split(&to);
+                return self.fs.inode(dir).await?.copy_symlink(source, name).await.map(|()| None);
+            }
+            _ => {
+                let cause = "the collection has a device, a pipe or a socket, which cannot be copied";
+                return Err(FsError::new(ErrorCode::ErrorNotPermitted, cause));
+            }
         }
         if guard::is_too_deep(&to) {
             return Err(ErrorCode::ErrorNameTooLong.into());
@@ -255,7 +272,7 @@ impl Copier for MemberCopier<'_> {
     }
 
     fn includes(&self, entry: &DirEntry) -> bool {
-        matches!(entry.kind(), Kind::File | Kind::Dir) && !files::is_reserved(&entry.name)
+        !files::is_reserved(&entry.name)
     }
 
     async fn copy(&self, original: &Original, into: &Collection) -> FsResult<Option<Collection>> {
