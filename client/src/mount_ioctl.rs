@@ -17,7 +17,7 @@ const BIRTH_TIME: std::ops::Range<usize> = 8..20;
 
 /// The inode number, the birth time and the cluster id. The time distinguishes the roots of confined
 /// identities, which have the same number.
-#[derive(PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct InodeIdentity(pub [u8; IDENTITY_LEN]);
 
 impl InodeIdentity {
@@ -46,6 +46,37 @@ impl InodeIdentity {
         let is_other =
             self.0[BIRTH_TIME] != other.0[BIRTH_TIME] || self.ino().is_live() != other.ino().is_live();
         is_other && self.0[BIRTH_TIME.end..] == other.0[BIRTH_TIME.end..]
+    }
+
+    /// Asks the mount that holds a file or a directory.
+    ///
+    /// # Errors
+    /// It cannot be opened; ENOTTY if its file system does not know the request.
+    pub fn of(path: &Path) -> io::Result<Self> {
+        let file = File::open(path)?;
+        let mut bytes = [0; IDENTITY_LEN];
+
+        // SAFETY: the request's number includes the buffer's length, and FUSE writes no more than that.
+        if unsafe { libc::ioctl(file.as_raw_fd(), libc::Ioctl::from(IDENTIFY), bytes.as_mut_ptr()) } < 0 {
+            return Err(io::Error::last_os_error());
+        }
+        Ok(Self(bytes))
+    }
+
+    #[must_use]
+    pub fn is_of_same_cluster(&self, other: &Self) -> bool {
+        self.0[BIRTH_TIME.end..] == other.0[BIRTH_TIME.end..]
+    }
+
+    /// A confined identity has another number for its root, so only the birth time identifies a root.
+    #[must_use]
+    pub fn is_same_inode(&self, other: &Self) -> bool {
+        let is_same = if self.ino() == InodeNo::ROOT || other.ino() == InodeNo::ROOT {
+            self.0[BIRTH_TIME] == other.0[BIRTH_TIME] && self.ino().is_live() == other.ino().is_live()
+        } else {
+            self.ino() == other.ino()
+        };
+        is_same && self.is_of_same_cluster(other)
     }
 }
 

@@ -111,7 +111,10 @@ impl FileSystem {
 
     /// The master lets an owner open a file whatever its mode, because under a mount the kernel has checked
     /// that.
-    pub(super) fn check_owner(&self, attr: &Attr, flags: OpenFlags) -> FsResult<()> {
+    ///
+    /// # Errors
+    /// `ErrorAccess`.
+    pub fn check_owner(&self, attr: &Attr, flags: OpenFlags) -> FsResult<()> {
         let user = self.client.taken_for(&self.cred);
         let wanted = if flags.read { READ } else { 0 } | if flags.write { WRITE } else { 0 };
         if user.uid == attr.uid && !user.is_root() && (attr.mode >> 6) & wanted != wanted {

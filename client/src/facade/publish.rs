@@ -2,6 +2,7 @@
 //! disappears.
 
 use super::path::{self, at};
+use super::transfer::Access;
 use super::{File, FileSystem, Inode, to_completion};
 use crate::OpenFlags;
 use dfs_proto::posix::acl;
@@ -38,25 +39,55 @@ impl Inode {
         .await
     }
 
-    /// Gives this new file the owner and the permissions of the one that it replaces, or narrower ones.
+    /// Gives this new file the group, the permissions and the storage policy of the one that it replaces, and
+    /// for root its owner.
+    ///
+    /// # Errors
+    /// `ErrorNotPermitted` if the user is not in the group, and anybody's rights depend on that group.
+    pub async fn take_over_from(&self, old: &Self) -> FsResult<()> {
+        let (uid, gid) = self.try_owner_of(old).await?;
+        self.set_access(old, old.access().await?.handed_to(uid, gid)?).await
+    }
+
+    /// As [`Inode::take_over_from`], but narrows the permissions if the group cannot be kept.
     pub async fn inherit(&self, old: &Self) -> FsResult<()> {
-        let new = &self.attr;
-        let Attr { uid, gid, mode, replicas, min_replicas, versions, .. } = old.attr;
-        let may_set = async |uid, gid| match self.set(SetAttr { uid, gid, ..SetAttr::default() }).await {
-            Err(error) if error.code == ErrorCode::ErrorNotPermitted => Ok(false),
-            result => result.map(|_| true),
-        };
+        let mut access = old.access().await?;
+        if self.try_owner_of(old).await?.1 != access.gid {
+            access.mode = access.mode_for_other_group()?;
+        }
+        self.set_access(old, access).await
+    }
+
+    async fn access(&self) -> FsResult<Access> {
+        let Attr { uid, gid, mode, has_acl, .. } = self.attr;
+        let acl = if has_acl { self.xattr(acl::ACCESS).await? } else { None };
+        Ok(Access { uid, gid, mode: mode & 0o777, acl: acl.map(Vec::from) })
+    }
+
+    /// Returns the owner and the group that this file has afterwards.
+    async fn try_owner_of(&self, old: &Self) -> FsResult<(u32, u32)> {
+        let present = (self.attr.uid, self.attr.gid);
         let is_root = self.fs.client.taken_for(&self.fs.cred).is_root();
-        let has_group =
-            (uid, gid) == (new.uid, new.gid) || may_set(is_root.then_some(uid), Some(gid)).await?;
-        let has_acl = old.attr.has_acl || new.has_acl;
-        if has_acl {
-            self.set_xattr(acl::ACCESS, old.xattr(acl::ACCESS).await?).await?;
+        let wanted = (if is_root { old.attr.uid } else { self.attr.uid }, old.attr.gid);
+        if wanted == present {
+            return Ok(present);
         }
 
-        // Another group gets no more than all others had.
-        let denied = if has_group { 0 } else { (!mode & 0o007) << 3 };
-        let mode = mode & 0o777 & !denied;
+        let change = SetAttr { uid: is_root.then_some(wanted.0), gid: Some(wanted.1), ..SetAttr::default() };
+        match self.set(change).await {
+            Err(error) if error.code == ErrorCode::ErrorNotPermitted => Ok(present),
+            result => result.map(|_| wanted),
+        }
+    }
+
+    async fn set_access(&self, old: &Self, Access { mode, acl, .. }: Access) -> FsResult<()> {
+        let new = &self.attr;
+        let Attr { replicas, min_replicas, versions, .. } = old.attr;
+        let has_acl = acl.is_some() || new.has_acl;
+        if has_acl {
+            self.set_xattr(acl::ACCESS, acl.map(Into::into)).await?;
+        }
+
         let differing = |old, new| (old != new).then_some(old);
         let replicas = differing(replicas, new.replicas);
         let min_replicas = differing(min_replicas, new.min_replicas);
@@ -110,7 +141,8 @@ impl File {
     /// [`crate::ClientConfig::sync_names`] is set.
     ///
     /// # Errors
-    /// `ErrorExists`, `ErrorIsDir`, `ErrorQuota`, and as [`FileSystem::rename`]. The path is then unchanged.
+    /// `ErrorExists`, `ErrorIsDir`, `ErrorQuota`, and as [`Inode::take_over_from`] and
+    /// [`FileSystem::rename`]. The path is then unchanged.
     pub async fn publish(&self, path: impl AsRef<[u8]>, replace: bool) -> FsResult<()> {
         self.sync().await?;
         let new = self.inode().await?;
@@ -175,7 +207,7 @@ impl FileSystem {
         }
 
         old.check_writable().await?;
-        new.inherit(&old).await?;
+        new.take_over_from(&old).await?;
         let temporary = format!("{TEMPORARY_PREFIX}-{}", new.ino()).into_bytes();
         client.link(cred, new.ino(), dir, &temporary).await?;
         match client.rename(cred, dir, &temporary, dir, target.name, false, false).await {

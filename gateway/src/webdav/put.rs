@@ -53,7 +53,7 @@ impl Share {
 
     async fn replace_unchanged(&self, path: &[u8], draft: &Draft, old: &Inode) -> FsResult<()> {
         old.check_writable().await?;
-        draft.file.inode().await?.inherit(old).await?;
+        draft.file.inode().await?.take_over_from(old).await?;
 
         let (dir, name) = files::split(path);
         let mut placement = Placement::new(draft);

@@ -10,7 +10,7 @@ import pytest
 
 from harness.basics import run, wait_for
 
-from .site import HOSTILE, connect, start_site
+from .site import HOSTILE, User, connect, start_site
 
 LOCK = '<lockinfo xmlns="DAV:"><lockscope><exclusive/></lockscope><locktype><write/></locktype></lockinfo>'
 
@@ -128,3 +128,32 @@ def test_locks_are_shared_with_a_mount(admin, file):
         assert admin.dav("PUT", path, "late", If=f"({token})").status == 412
     assert admin.dav("LOCK", path, LOCK, Timeout="Second-1").status == 200
     wait_for("the lock has expired", lambda: can_lock(file, fcntl.flock))
+
+
+def test_a_copy_leaves_nothing_out(site, admin, file):
+    file.write_text("data")
+    (file.parent / "link").symlink_to("file")
+    assert admin.dav("COPY", "/dav/sub", Destination="/dav/copy").status == 201
+    assert os.readlink(site.top / "dav/copy/link") == "file"
+
+    os.mkfifo(file.parent / "pipe")
+    assert admin.dav("COPY", "/dav/sub", Destination="/dav/second").status == 403
+    assert sorted(os.listdir(site.top / "dav")) == ["copy", "sub"]
+
+
+def test_a_file_is_not_moved_onto_itself(site, admin, file):
+    file.write_text("data")
+    os.link(file, site.top / "dav/other")
+    assert admin.dav("MOVE", "/dav/sub/file", Destination="/dav/other").status == 403
+
+
+def test_an_upload_keeps_a_files_group_or_is_refused(site, file):
+    ann = User(site, "ann", "--user", "1001:100,2000")
+    file.parent.chmod(0o777)
+    for group, is_replaced in [(2000, True), (3000, False)]:
+        file.write_text("old")
+        os.chown(file, 1001, group)
+        file.chmod(0o640)
+
+        assert ann.dav("PUT", "/dav/sub/file", "new").status == (204 if is_replaced else 403)
+        assert (file.read_text() == "new", file.stat().st_gid) == (is_replaced, group)

@@ -1,17 +1,22 @@
 //! Downloads to local files and pipes. A local file gets its final name only when it is complete.
 
 use super::error::{About, Cause, Result, TransferError, failed};
-use super::{Control, Options, STEP, bytes_of, ranges, temporary_name};
+use super::overlap::ClusterOperand;
+use super::{Access, Control, Options, STEP, bytes_of, ranges, refuse_overlap, temporary_name};
 use crate::tree::{Walk, join};
 use crate::{FileSystem, Inode, InodeNo, OpenFile, OpenFlags};
 use bytes::Bytes;
-use dfs_proto::v1::{Attr, ErrorCode, Kind};
+use dfs_proto::limits::XATTR_VALUE_MAX;
+use dfs_proto::posix::acl;
+use dfs_proto::v1::{Attr, ErrorCode, Kind, Timestamp};
+use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, XattrFlags};
+use rustix::io::Errno;
 use std::cell::RefCell;
 use std::ffi::OsStr;
-use std::fs::{File, FileTimes, Metadata, Permissions};
+use std::fs::{DirBuilder, File, FileTimes, Metadata, Permissions};
 use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
@@ -40,16 +45,21 @@ struct Job {
 impl Download<'_> {
     /// Downloads a file or, with `recursive`, a tree to `local`.
     pub async fn path(&self, path: &[u8], attr: &Attr, local: &Path) -> Result {
-        match attr.kind() {
-            Kind::Dir if self.options.recursive => self.tree(path, attr, local).await,
-            Kind::Dir => Err(failed(path, Cause::NotRecursive)),
-            _ => self.download_entry(path, attr, &follow_file_link(local)?).await,
+        if attr.kind() == Kind::Dir && !self.options.recursive {
+            return Err(failed(path, Cause::NotRecursive));
         }
+
+        refuse_overlap(&self.fs, local, ClusterOperand { attr: Some(*attr), ..ClusterOperand::default() })
+            .await?;
+        if attr.kind() == Kind::Dir {
+            return self.tree(path, attr, local).await;
+        }
+        self.download_entry(path, attr, &follow_file_link(local)?).await
     }
 
     /// Writes a whole file to a pipe. It may grow meanwhile: what is there is read to its end.
     pub async fn stream(&self, path: &[u8], attr: &Attr, output: &mut (impl AsyncWrite + Unpin)) -> Result {
-        require_file(path, attr)?;
+        self.require_readable_file(path, attr)?;
         let ino = InodeNo(attr.ino);
         let open = self.fs.client.open(&self.fs.cred, ino, READ).await.about(path)?;
         let copy = async {
@@ -74,6 +84,14 @@ impl Download<'_> {
         released
     }
 
+    fn require_readable_file(&self, path: &[u8], attr: &Attr) -> Result {
+        match attr.kind() {
+            Kind::File => self.fs.check_owner(attr, READ).about(path),
+            Kind::Dir => Err(failed(path, ErrorCode::ErrorIsDir)),
+            kind => Err(failed(path, Cause::NotFile(kind))),
+        }
+    }
+
     /// One file or symlink.
     async fn download_entry(&self, path: &[u8], attr: &Attr, local: &Path) -> Result {
         let existing = std::fs::symlink_metadata(local).ok();
@@ -85,11 +103,14 @@ impl Download<'_> {
             let target = self.fs.client.readlink(InodeNo(attr.ino)).await.about(path)?;
             let replaced = existing.is_some_and(|existing| existing.is_symlink());
             symlink(OsStr::from_bytes(&target), local, replaced, rand::random()).about(bytes_of(local))?;
+            if self.options.preserve {
+                preserve_symlink_times(attr, local).about(bytes_of(local))?;
+            }
             self.control.observer.file_done();
             return Ok(());
         }
 
-        require_file(path, attr)?;
+        self.require_readable_file(path, attr)?;
         match std::fs::metadata(local) {
             Ok(meta) if meta.is_dir() => Err(failed(bytes_of(local), ErrorCode::ErrorIsDir)),
             // A device or a named pipe is written to, not replaced.
@@ -104,8 +125,8 @@ impl Download<'_> {
         }
     }
 
-    /// One regular file: under a temporary name, then renamed. One that it replaces leaves it its mode and
-    /// owner.
+    /// One regular file: under a temporary name, then renamed. One that it replaces leaves it its
+    /// permissions.
     async fn download_file(&self, path: &[u8], attr: &Attr, local: &Path) -> Result {
         let Some(name) = local.file_name() else {
             return Err(failed(bytes_of(local), ErrorCode::ErrorIsDir));
@@ -117,14 +138,18 @@ impl Download<'_> {
         let file = File::options()
             .write(true)
             .create_new(true)
-            .mode(old.as_ref().map_or(attr.mode, Metadata::mode) & 0o777)
+            .mode(if old.is_some() { 0o600 } else { attr.mode & 0o777 })
             .open(&part)
             .about(bytes_of(local))?;
 
         let file = Arc::new(file);
         let work = async {
+            if let Some(old) = &old {
+                take_over(&file, local, old).about(bytes_of(local))?;
+            }
+
             let attr = self.copy_pieces(path, InodeNo(attr.ino), &file, local).await?;
-            self.finish(&attr, &file, old.as_ref()).about(bytes_of(local))?;
+            self.finish(&attr, &file).about(bytes_of(local))?;
             std::fs::rename(&part, local).about(bytes_of(local))
         };
 
@@ -140,12 +165,9 @@ impl Download<'_> {
         Ok(())
     }
 
-    /// Size (a hole at the end was not written), owner, mode and times.
-    fn finish(&self, attr: &Attr, file: &File, old: Option<&Metadata>) -> std::io::Result<()> {
+    /// Size (a hole at the end was not written), mode and times.
+    fn finish(&self, attr: &Attr, file: &File) -> std::io::Result<()> {
         file.set_len(attr.size)?;
-        if let Some(old) = old {
-            copy_owner_and_mode(file, old)?;
-        }
         if self.options.preserve { preserve_attributes(attr, file) } else { Ok(()) }
     }
 
@@ -229,7 +251,7 @@ impl Download<'_> {
         jobs: mpsc::Sender<Job>,
         directories: &RefCell<Vec<(Attr, PathBuf)>>,
     ) -> Result {
-        make_directory(local)?;
+        make_directory(local, attr)?;
         directories.borrow_mut().push((*attr, local.to_owned()));
 
         let top = Inode { fs: self.fs.clone(), attr: *attr };
@@ -269,7 +291,7 @@ impl Download<'_> {
                     if jobs.send(Job { attr: inode.attr, path, local }).await.is_err() {
                         return Ok(());
                     }
-                } else if let Err(error) = make_directory(&local) {
+                } else if let Err(error) = make_directory(&local, &inode.attr) {
                     self.control.record(Err(error));
                 } else {
                     directories.borrow_mut().push((inode.attr, local.clone()));
@@ -282,25 +304,52 @@ impl Download<'_> {
     }
 }
 
-/// Gives a file the owner and the mode of the one that it replaces, as far as that is possible: a disk of FAT
-/// has one owner for all its files, and the root of a container cannot give any to those whom the container
-/// does not know.
-fn copy_owner_and_mode(file: &File, old: &Metadata) -> std::io::Result<()> {
+/// Gives a new file the group and the permissions of the one at `local`, and for root its owner.
+fn take_over(file: &File, local: &Path, old: &Metadata) -> Result<(), Cause> {
     let new = file.metadata()?;
-    // Only root can give files away.
-    if new.uid() == 0
-        && (new.uid(), new.gid()) != (old.uid(), old.gid())
-        && let Err(error) = fchown(file, Some(old.uid()), Some(old.gid()))
-    {
-        tracing::warn!(%error, "a file that is replaced does not keep its owner");
+    if (new.uid(), new.gid()) != (old.uid(), old.gid()) {
+        // Even root may be refused: a container does not know all users.
+        let changed =
+            fchown(file, Some(old.uid()), Some(old.gid())).or_else(|_| fchown(file, None, Some(old.gid())));
+        if let Err(error) = changed {
+            tracing::debug!(%error, "a file that is replaced does not keep its group");
+        }
     }
 
-    if new.mode() & 0o777 != old.mode() & 0o777
-        && let Err(error) = file.set_permissions(Permissions::from_mode(old.mode() & 0o777))
-    {
-        tracing::warn!(%error, "a file that is replaced does not keep its mode");
+    let mut value = vec![0; XATTR_VALUE_MAX];
+    let acl = match rustix::fs::lgetxattr(local, acl::ACCESS, &mut value[..]) {
+        Ok(length) => Some(value[..length].to_vec()),
+        Err(Errno::NODATA | Errno::OPNOTSUPP) => None,
+        Err(error) => return Err(Cause::Local(error.into())),
+    };
+    let new = file.metadata()?;
+    let access = Access { uid: old.uid(), gid: old.gid(), mode: old.mode(), acl };
+    let access = access.handed_to(new.uid(), new.gid())?;
+
+    let replaced = match &access.acl {
+        Some(value) => rustix::fs::fsetxattr(file, acl::ACCESS, value, XattrFlags::empty()),
+        None => match rustix::fs::fremovexattr(file, acl::ACCESS) {
+            Err(Errno::NODATA | Errno::OPNOTSUPP) => Ok(()),
+            // A disk of FAT has one owner for all its files, and no ACLs.
+            Err(Errno::PERM) if new.mode() == old.mode() => Ok(()),
+            removed => removed,
+        },
+    };
+    replaced.map_err(std::io::Error::from)?;
+
+    if file.metadata()?.mode() & 0o777 != access.mode {
+        file.set_permissions(Permissions::from_mode(access.mode))?;
     }
     Ok(())
+}
+
+fn preserve_symlink_times(attr: &Attr, link: &Path) -> std::io::Result<()> {
+    let timespec = |time: Timestamp| Timespec { tv_sec: time.seconds, tv_nsec: time.nanos.into() };
+    let times = Timestamps {
+        last_access: timespec(attr.atime.unwrap_or_default()),
+        last_modification: timespec(attr.mtime.unwrap_or_default()),
+    };
+    Ok(rustix::fs::utimensat(CWD, link, &times, AtFlags::SYMLINK_NOFOLLOW)?)
 }
 
 /// Gives a local file or directory the mode and the times of the remote one.
@@ -343,18 +392,11 @@ fn symlink(target: &OsStr, local: &Path, replaced: bool, random: u64) -> std::io
     renamed
 }
 
-fn make_directory(local: &Path) -> Result {
-    match std::fs::create_dir(local) {
+/// The copy of a private directory is private. Without the owner's rights nothing could be put into it.
+fn make_directory(local: &Path, original: &Attr) -> Result {
+    match DirBuilder::new().mode(original.mode & 0o777 | 0o700).create(local) {
         Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists && local.is_dir() => Ok(()),
         result => result.about(bytes_of(local)),
-    }
-}
-
-fn require_file(path: &[u8], attr: &Attr) -> Result {
-    match attr.kind() {
-        Kind::File => Ok(()),
-        Kind::Dir => Err(failed(path, ErrorCode::ErrorIsDir)),
-        kind => Err(failed(path, Cause::NotFile(kind))),
     }
 }
 

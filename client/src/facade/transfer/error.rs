@@ -53,6 +53,9 @@ pub enum Cause {
     /// A name would lead out of the local directory.
     #[error("has an entry with an invalid name")]
     InvalidName,
+    /// A mount makes the local path the other side of the transfer, or puts one inside the other.
+    #[error("is in a mount of this cluster, where source and target overlap")]
+    Overlap,
     /// It was listed without attributes.
     #[error("vanished while it was copied")]
     Vanished,

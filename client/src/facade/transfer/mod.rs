@@ -1,16 +1,21 @@
 //! Parallel transfers between the cluster and local files or pipes. A file gets its name only when it is whole.
 
+mod access;
 mod download;
 mod error;
+pub mod overlap;
 pub mod ranges;
 mod upload;
 
+pub use access::Access;
 pub use download::Download;
 pub use error::{Cause, TransferError};
 pub use upload::{Destination, Upload, fill};
 
-use error::Result;
+use crate::FileSystem;
+use error::{About, Result, failed};
 use futures::StreamExt;
+use overlap::{ClusterOperand, LocalOperand, Symlink};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use tokio::sync::{mpsc, watch};
@@ -100,6 +105,15 @@ impl Control<'_> {
 pub fn temporary_name(name: &[u8], random: u64) -> Vec<u8> {
     let kept = &name[..name.len().min(200)];
     [b".", kept, format!(".{random:016x}.part").as_bytes()].concat()
+}
+
+/// Fails if a local path is, through a mount, what it is copied from or to, or is above or below that.
+pub async fn refuse_overlap(fs: &FileSystem, local: &Path, in_cluster: ClusterOperand) -> Result {
+    let operand = LocalOperand { path: local.to_owned(), symlink: Symlink::Followed, excludes: None };
+    match Box::pin(overlap::find(fs, &[operand], &[in_cluster])).await.about(bytes_of(local))? {
+        Some(_) => Err(failed(bytes_of(local), Cause::Overlap)),
+        None => Ok(()),
+    }
 }
 
 fn bytes_of(local: &Path) -> &[u8] {

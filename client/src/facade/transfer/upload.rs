@@ -2,9 +2,10 @@
 //! appears only when it is complete.
 
 use super::error::{About, Cause, Result, TransferError, failed};
-use super::{Control, Options, STEP, bytes_of, ranges, temporary_name};
+use super::overlap::ClusterOperand;
+use super::{Control, Options, STEP, bytes_of, ranges, refuse_overlap, temporary_name};
 use crate::tree::join;
-use crate::{FileSystem, InodeNo, OpenFile, OpenFlags, Privileges};
+use crate::{FileSystem, Inode, InodeNo, OpenFile, OpenFlags, Privileges};
 use bytes::Bytes;
 use dfs_proto::v1::{Attr, Create, ErrorCode, Kind, SetAttr, Timestamp};
 use std::cell::RefCell;
@@ -51,10 +52,13 @@ impl Upload<'_> {
     /// when it is a symlink; inside trees symlinks stay symlinks.
     pub async fn path(&self, local: &Path, place: Destination) -> Result {
         let meta = std::fs::metadata(local).about(bytes_of(local))?;
+        if meta.is_dir() && !self.options.recursive {
+            return Err(failed(bytes_of(local), Cause::NotRecursive));
+        }
+
+        let in_cluster = ClusterOperand { parent: Some(place.parent), attr: place.attr, referent: None };
+        refuse_overlap(&self.fs, local, in_cluster).await?;
         if meta.is_dir() {
-            if !self.options.recursive {
-                return Err(failed(bytes_of(local), Cause::NotRecursive));
-            }
             return self.tree(local, place).await;
         }
 
@@ -155,9 +159,9 @@ impl Upload<'_> {
             parent: place.parent.get(),
             name: name.clone().into(),
             kind: Kind::File.into(),
-            // A file that is replaced keeps its mode.
-            mode: place.attr.as_ref().map_or(mode, |attr| attr.mode & 0o777),
-            umask: if place.attr.is_some() || self.options.preserve { 0 } else { self.umask },
+            // It is private until it has the permissions of the file that it replaces.
+            mode: if place.attr.is_some() { 0o600 } else { mode },
+            umask: if self.options.preserve { 0 } else { self.umask },
             exclusive: true,
             ..Create::default()
         };
@@ -165,6 +169,11 @@ impl Upload<'_> {
         let flags = OpenFlags { write: true, ..OpenFlags::default() };
         let (entry, open) = client.create_open(cred, request, flags).await.about(&place.path)?;
         let work = async {
+            if let Some(attr) = place.attr {
+                let new = Inode { fs: self.fs.clone(), attr: entry.attr };
+                new.take_over_from(&Inode { fs: self.fs.clone(), attr }).await.about(&place.path)?;
+            }
+
             let size = fill(Arc::clone(&open)).await?;
             client.flush(&open).await.about(&place.path)?;
             self.finish(&entry.attr, size, meta, place).await?;
@@ -192,21 +201,18 @@ impl Upload<'_> {
         Ok(())
     }
 
-    /// Size (a hole at the end was not written), owner, mode and times.
+    /// Size (a hole at the end was not written), mode and times.
     async fn finish(&self, attr: &Attr, size: u64, meta: Option<&Metadata>, place: &Destination) -> Result {
         let kept = meta.filter(|_| self.options.preserve);
         let now = self.fs.client.getattr(InodeNo(attr.ino)).await.about(&place.path)?;
-        // A file that is replaced keeps its owner, too, if root does it: only root can give files away.
-        let owner = place.attr.filter(|old| now.uid == 0 && (now.uid, now.gid) != (old.uid, old.gid));
-        if now.size == size && kept.is_none() && owner.is_none() {
+        if now.size == size && kept.is_none() {
             return Ok(());
         }
 
         let change = SetAttr {
             ino: attr.ino,
             size: (now.size != size).then_some(size),
-            uid: owner.map(|old| old.uid),
-            gid: owner.map(|old| old.gid),
+            by_handle: true,
             ..kept.map(preserved).unwrap_or_default()
         };
         self.fs.client.setattr(&self.fs.cred, change).await.about(&place.path).map(drop)
@@ -393,7 +399,7 @@ impl Upload<'_> {
             exclusive: true,
             ..Create::default()
         };
-        client.create(cred, request).await.about(&place.path)?;
+        let link = client.create(cred, request).await.about(&place.path)?;
 
         if replaced {
             let renamed =
@@ -404,6 +410,10 @@ impl Upload<'_> {
                 tracing::warn!(%error, name = %String::from_utf8_lossy(&name), "cannot remove a temporary symlink");
             }
             renamed.about(&place.path)?;
+        }
+        if self.options.preserve {
+            let times = SetAttr { ino: link.attr.ino, mode: None, ..preserved(&meta) };
+            client.setattr(cred, times).await.about(&place.path)?;
         }
 
         self.control.observer.file_done();

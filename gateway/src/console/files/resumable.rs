@@ -155,7 +155,7 @@ impl Upload {
 
         let mut replacing = Replacing::Nothing;
         if let Some(old) = self.target.check(&self.fs).await? {
-            part.inherit(&old).await?;
+            part.take_over_from(&old).await?;
             replacing = Replacing::Anything;
         }
         dir.rename(part_name, name, replacing).await.map_err(at(&self.target.path))?;
