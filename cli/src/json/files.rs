@@ -291,6 +291,8 @@ pub struct Transferred {
     pub bytes: u64,
     /// The names that were left as they are, without directories.
     pub unchanged: u64,
+    /// The files that `--update` has left, because they are newer than their sources.
+    pub newer: u64,
     /// The files and directories that only got other attributes.
     pub adjusted: u64,
     /// The names that were removed.

@@ -10,7 +10,7 @@ import pytest
 from harness.basics import MIB, UNPRIVILEGED, detach, run, size, wait_for
 from harness.local import frozen
 
-from .transfers import TIMES, flags_of, give_to_user, mode_of, names_in, write
+from .transfers import TIMES, describe, flags_of, give_to_user, mode_of, names_in, write
 
 pytestmark = pytest.mark.needs("setfacl", "setcap")
 only_put = pytest.mark.parametrize("transfer", ["put"], indirect=True)
@@ -84,7 +84,7 @@ def test_links_are_added_without_data_and_split_and_joined(transfer):
     transfer.assert_equal()
 
 
-def test_immutable_and_append_only_files_are_updated_and_deleted(transfer):
+def test_unprotect_updates_and_deletes_immutable_and_append_only_files(transfer):
     source = transfer.source
     write(source, "dir/changed", "dir/linked", "dir/log", "gone/file")
     for number in range(4):
@@ -101,14 +101,53 @@ def test_immutable_and_append_only_files_are_updated_and_deleted(transfer):
     run("chattr", "-R", "+i", source / "dir")
     assert "not permitted" in transfer.attempt("-r", "--delete").stderr
 
-    transfer(*MIRROR, "--exclude=/gone/file")
+    transfer(*MIRROR, "--unprotect", "--exclude=/gone/file")
     assert names_in(transfer.target / "gone") == ["file"]
     assert flags_of(transfer.target / "gone") == flags_of(source / "dir") != 0
-    transfer(*MIRROR)
+    transfer(*MIRROR, "--unprotect")
     transfer.assert_equal()
 
 
-def test_a_user_is_warned_once_and_grants_nobody_more(transfer):
+def test_immutable_and_append_only_files_stay(transfer):
+    write(transfer.target, "extra", "log", "replaced", "linked", "dir/file", "gone/sub/file")
+    write(transfer.source, "same", "log", "replaced", "dir/new", "fresh")
+    os.link(transfer.source / "fresh", transfer.source / "linked")
+    run("cp", "-a", transfer.source / "same", transfer.target)
+    run("chattr", "+i", "extra", "replaced", "linked", "same", "gone", cwd=transfer.target)
+    run("chattr", "+a", "log", "dir", cwd=transfer.target)
+    before = describe(transfer.target)
+    del before["."]
+
+    assert {path for _, path in transfer.preview(*MIRROR)} <= {".", "fresh"}
+    done = transfer.attempt(*MIRROR)
+
+    assert (done.returncode, "--unprotect" in done.stderr) == (1, True), done.stderr
+    after = describe(transfer.target)
+    assert after.keys() - before.keys() == {".", "fresh"}
+    assert {name: after[name] for name in before} == before
+
+
+def test_update_leaves_a_newer_file(transfer):
+    write(transfer.target, "older", data=b"old")
+    write(transfer.source, "older", "edited")
+    write(transfer.target, "edited", data=b"a day's work")
+
+    totals = transfer("-r", "--update")
+    assert (transfer.target / "edited").read_text() == "a day's work"
+    assert (totals["files"], totals["newer"]) == (1, 1)
+
+    write(transfer.source, "kind/file")
+    os.utime(transfer.source / "kind", ns=(0, next(TIMES)))
+    write(transfer.target, "kind")
+    done = transfer.attempt(*MIRROR)
+    assert (done.returncode, done.stderr.count("is newer")) == (1, 2), done.stderr
+    assert (transfer.target / "edited").read_text() == "a day's work"
+
+    transfer(*MIRROR, "--replace-newer")
+    transfer.assert_equal()
+
+
+def test_a_user_hears_of_each_loss_once_and_grants_nobody_more(transfer):
     source = transfer.source
     write(source, "program", "second", "acl", "own/file")
     give_to_user(source / "own", transfer.target)
@@ -121,14 +160,14 @@ def test_a_user_is_warned_once_and_grants_nobody_more(transfer):
     os.mknod(source / "device", stat.S_IFCHR, os.makedev(4000, 1))
 
     done = transfer.attempt(*MIRROR, **UNPRIVILEGED)
-    assert (done.returncode, done.stderr.count("\n")) == (0, 5), done.stderr
+    assert (done.returncode, done.stderr.count("\n")) == (1, 5), done.stderr
     assert json.loads(done.stdout)["not_kept"] == ["owners", "acls", "capabilities", "flags", "special_files"]
     assert [mode_of(transfer.target / name) for name in ("program", "acl")] == [0o755, 0o600]
     assert transfer.preview(*MIRROR, **UNPRIVILEGED) == []
 
     write(source, "own/new")
     os.setxattr(source / "own/file", "user.note", b"2")
-    assert transfer.attempt(*MIRROR, **UNPRIVILEGED).returncode == 0
+    assert transfer.attempt(*MIRROR, **UNPRIVILEGED).returncode == 1
     assert os.getxattr(transfer.target / "own/file", "user.note") == b"2"
     assert [mode_of(transfer.target / "own" / name) for name in (".", "file", "new")] == [0o555, 0o444, 0o644]
 
@@ -267,8 +306,8 @@ def test_wide_and_deep_trees(transfer):
 
 
 def test_update_without_archive_keeps_times_and_the_targets_modes(transfer):
-    write(transfer.source, "old", "new")
     write(transfer.target, "old")
+    write(transfer.source, "old", "new")
     (transfer.source / "new").chmod(0o4777)
     (transfer.target / "old").chmod(0o640)
     assert [transfer("-r", "--update")["files"] for _ in range(2)] == [2, 0]

@@ -14,6 +14,8 @@ from .transfers import describe, names_in, write
 
 pytestmark = pytest.mark.needs("rsync", "setfacl")
 
+# As rsync without its own --update.
+UPDATE = ("--update", "--replace-newer")
 PATTERNS = (
     *("a", "/a", "b/", "*.o", "/*.o", "a/b", "/a/b/", "a/*", "a/**", "a/***", "**/b", "/**/b", "a/**/c.o"),
     *("a**o", "*/b", "*/", "?", "[!a]", "[a-b]/c.?", "[[:alpha:]].o", "c\\.*", "c\\.o", "**", "/", ""),
@@ -36,7 +38,7 @@ def test_sources_go_where_rsync_puts_them_however_often(transfer, reference):
     for number, sources in enumerate(cases):
         for target in (f"{number}", f"{number}-slash/", f"{number}"):
             run("rsync", "-a", *(f"{transfer.source}/{name}" for name in sources), f"{reference}/{target}")
-            transfer("-a", "--update", sources=sources, target=target)
+            transfer("-a", *UPDATE, sources=sources, target=target)
 
     expected = {name: {"data": entry.get("data")} for name, entry in describe(reference).items()}
     manifest.compare(expected, describe(transfer.target))
@@ -105,7 +107,7 @@ def test_random_histories(transfer, reference, seed):
 
         # With -H or -A, rsync fails on some changes of type. Links and xattrs are compared below.
         theirs = run("rsync", "-I", "--numeric-ids", *flags, f"{transfer.source}/", reference, check=False)
-        ours = transfer.attempt("--update", *flags)
+        ours = transfer.attempt(*UPDATE, *flags)
         assert (ours.returncode, theirs.returncode) in [(0, 0), (1, 23)], ours.stderr + theirs.stderr
         keys = ("mode", "uid", "gid", "target", "data")
         entries = describe(reference).items()
@@ -114,11 +116,11 @@ def test_random_histories(transfer, reference, seed):
 
         for _ in range(10):
             change_at_random(transfer.source, chance)
-        planned = Counter(action for action, _ in transfer.preview("-a", "--update", "--delete"))
-        totals = transfer("-a", "--update", "--delete")
+        planned = Counter(action for action, _ in transfer.preview("-a", *UPDATE, "--delete"))
+        totals = transfer("-a", *UPDATE, "--delete")
         assert totals["deleted"] == planned["delete"]
         transfer.assert_equal()
-        assert transfer.preview("-a", "--update", "--delete") == []
+        assert transfer.preview("-a", *UPDATE, "--delete") == []
 
         shutil.rmtree(reference)
         run("cp", "-a", transfer.source, reference)

@@ -70,7 +70,7 @@ async fn in_session(
 
     let config = ClientConfig { noatime: true, nodiratime: true, ..context.config()? };
     let remote = Remote::connect(context.env.clone(), config).await?;
-    let report = Rc::new(Report::new(context.output, request.options.dry_run)?);
+    let report = Rc::new(Report::new(context.output, &request.options)?);
     let result = transfer(&remote, request, Rc::clone(&report)).await;
 
     // The totals come last: only the end of the session shows that every asynchronous change is durable.

@@ -14,7 +14,7 @@ pub struct Flags {
     /// next three options, DIR is copied into the target and DIR/ stands for its contents, as in rsync
     #[arg(short, long, conflicts_with = "no_clobber")]
     archive: bool,
-    /// Skip files that have the same size and modification time, and keep those times
+    /// Skip files that have the same size and modification time, or are newer in the target; keep those times
     #[arg(long, conflicts_with = "no_clobber")]
     update: bool,
     /// Remove from the copied directories what the source does not have
@@ -24,6 +24,12 @@ pub struct Flags {
     #[arg(long, value_name = "PATTERN")]
     #[arg(value_parser = OsStringValueParser::new().try_map(|typed| Pattern::parse(typed.as_bytes())))]
     exclude: Vec<Pattern>,
+    /// With --update, also replace files that are newer in the target
+    #[arg(long, requires = "update")]
+    replace_newer: bool,
+    /// With --archive, also change, replace and delete what is immutable or append-only in the target
+    #[arg(long, requires = "archive")]
+    unprotect: bool,
     /// List what would be done, and change nothing
     #[arg(long)]
     dry_run: bool,
@@ -32,6 +38,8 @@ pub struct Flags {
 pub struct Options {
     pub archive: bool,
     pub update: bool,
+    pub keeps_newer: bool,
+    pub unprotects: bool,
     pub delete: bool,
     pub dry_run: bool,
     pub recursive: bool,
@@ -63,6 +71,8 @@ impl Flags {
         Ok(Some(Options {
             archive: self.archive,
             update: self.update,
+            keeps_newer: self.update && !self.replace_newer,
+            unprotects: self.unprotect,
             delete: self.delete,
             dry_run: self.dry_run,
             recursive,

@@ -1,5 +1,6 @@
 //! What the user hears of a transfer: errors, what could not be kept, the list of a dry run, and totals.
 
+use super::options::Options;
 use crate::error::{About, CliError, print_error};
 use crate::json::{self, NotKept, TransferAction};
 use crate::output::{Output, json_line};
@@ -14,6 +15,8 @@ pub struct Report {
     pub progress: Progress,
     output: Output,
     dry_run: bool,
+    /// A copy that lacks an attribute is a failure.
+    is_archive: bool,
     totals: RefCell<json::Transferred>,
     warned: RefCell<BTreeSet<(NotKept, String)>>,
     has_given_up: Cell<bool>,
@@ -21,12 +24,14 @@ pub struct Report {
 }
 
 impl Report {
-    pub fn new(output: Output, dry_run: bool) -> Result<Self> {
+    pub fn new(output: Output, options: &Options) -> Result<Self> {
+        let dry_run = options.dry_run;
         let bar_output = Output { quiet: output.quiet || dry_run, ..output };
         Ok(Self {
             progress: Progress::new(bar_output, None).about("catching signals")?,
             output,
             dry_run,
+            is_archive: options.archive,
             totals: RefCell::default(),
             warned: RefCell::default(),
             has_given_up: Cell::new(false),
@@ -66,6 +71,10 @@ impl Report {
         self.totals.borrow_mut().unchanged += 1;
     }
 
+    pub fn newer(&self) {
+        self.totals.borrow_mut().newer += 1;
+    }
+
     /// Counts a change. A dry run lists it.
     pub fn changed(&self, action: TransferAction, path: &[u8]) {
         match action {
@@ -99,8 +108,16 @@ impl Report {
         self.output.text(&format!("{word:10} {}\n", format::name(path)))
     }
 
-    /// Warns once for each loss and cause.
+    /// Reports each loss and cause once. With `--archive`, the command then fails.
     pub fn not_kept(&self, loss: NotKept, cause: impl Display, path: &str) {
+        if self.is_archive {
+            self.refused(loss, cause, path);
+        } else {
+            self.tell_once(loss, cause, path, "warning: ");
+        }
+    }
+
+    fn tell_once(&self, loss: NotKept, cause: impl Display, path: &str, prefix: &str) {
         self.totals.borrow_mut().not_kept.insert(loss);
         if !self.warned.borrow_mut().insert((loss, cause.to_string())) {
             return;
@@ -118,13 +135,13 @@ impl Report {
             NotKept::Symlinks => "symlinks",
             NotKept::SpecialFiles => "special files",
         };
-        let line = format!("warning: {subject} are not kept: {cause} (first at {path})");
+        let line = format!("{prefix}{subject} are not kept: {cause} (first at {path})");
         self.progress.bar.suspend(|| print_error(&line));
     }
 
     /// As [`Report::not_kept`], for what the target has refused unexpectedly. The command then fails.
     pub fn refused(&self, loss: NotKept, cause: impl Display, path: &str) {
-        self.not_kept(loss, cause, path);
+        self.tell_once(loss, cause, path, "");
         self.progress.record(Err(CliError::Reported));
     }
 
@@ -140,8 +157,13 @@ impl Report {
 
         let (files, bytes, errors) = self.progress.counts();
         let totals = json::Transferred { files, bytes, ok: errors == 0, ..self.totals.take() };
+        let newer = if totals.newer > 0 {
+            format!(", {} newer than their sources", totals.newer)
+        } else {
+            String::new()
+        };
         let line = format!(
-            "{}{files} file(s) copied, {}; {} unchanged, {} with new attributes, {} deleted",
+            "{}{files} file(s) copied, {}; {} unchanged, {} with new attributes, {} deleted{newer}",
             if self.dry_run { "without --dry-run: " } else { "" },
             format::size(bytes),
             totals.unchanged,

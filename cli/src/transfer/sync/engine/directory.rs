@@ -51,6 +51,10 @@ impl<S: Tree, T: Tree> Engine<S, T> {
         subdirectories.join_all().await;
 
         let Some(before) = dir.inode.as_ref().filter(|_| !self.options.dry_run) else { return Ok(()) };
+        if self.is_untouchable(before) {
+            return Ok(());
+        }
+
         self.report.check_not_given_up()?;
         let mut current = self.inspect_target(&before.handle, &item.path).await?;
         if dir.is_new {
@@ -62,7 +66,16 @@ impl<S: Tree, T: Tree> Engine<S, T> {
     /// If the source has become more private, so must its copy before new files appear in it.
     async fn enter_directory(&self, item: &Item<S>, mut existing: InodeOf<T>) -> Result<TargetDir<T>> {
         let wanted = self.wanted(item, &existing.attributes);
-        if !plan(&existing.attributes, &wanted).is_empty() {
+        let steps = plan(&existing.attributes, &wanted);
+        if !steps.is_empty()
+            && let Err(refusal) = self.check_unprotected(&existing, &item.path)
+        {
+            // What is below it may still be copied, unless that would open it to more users.
+            if steps.iter().any(|step| !matches!(step, Step::Flags(_) | Step::Times { .. })) {
+                return Err(refusal);
+            }
+            self.report.progress.record(Err(refusal));
+        } else if !steps.is_empty() {
             self.changed(TransferAction::Attributes, &item.path);
             if !self.options.dry_run {
                 let for_now = Attributes { mtime: None, flags: existing.attributes.flags, ..wanted };
@@ -84,6 +97,7 @@ impl<S: Tree, T: Tree> Engine<S, T> {
             if self.options.keeps_existing || self.options.previews_plain_copy {
                 return Err(CliError::failed(shown, "Not a directory"));
             }
+            self.keeps_newer(item, &old)?;
             self.remove_name(parent, &item.path, &old).await?;
         }
 

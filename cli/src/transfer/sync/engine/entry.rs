@@ -6,10 +6,11 @@ use crate::error::{About, CliError};
 use crate::json::{NotKept, TransferAction};
 use crate::transfer::sync::attributes::{Attributes, PROTECTING_FLAGS, Step, plan};
 use crate::transfer::sync::temporary;
-use crate::transfer::sync::tree::{InodeId, InodeOf, Tree};
+use crate::transfer::sync::tree::{Detail, InodeId, InodeOf, Tree, TreeResult};
 use crate::{Result, format};
-use dfs_client::transfer::Observer;
+use dfs_client::transfer::{Access, Observer};
 use dfs_client::v1::Kind;
+use dfs_proto::posix::acl;
 use std::rc::Rc;
 
 /// Where a new inode is built, and what it will replace.
@@ -48,6 +49,11 @@ impl<S: Tree, T: Tree> Engine<S, T> {
             let cause = format!("is a {}, not a {}", format::kind(other.shape.kind), format::kind(kind));
             return Err(CliError::failed(self.shown(&item.path), cause));
         }
+        if let Some(old) = &old
+            && self.keeps_newer(&item, old)?
+        {
+            return Ok(());
+        }
         if let Some(in_the_way) = old.take_if(|old| old.is_dir()) {
             Box::pin(self.make_way(&item, dir, in_the_way)).await?;
         }
@@ -61,6 +67,21 @@ impl<S: Tree, T: Tree> Engine<S, T> {
             return Ok(());
         }
         Box::pin(self.copy(&item, dir, old.as_ref())).await.map(drop)
+    }
+
+    /// Whether `--update` leaves a file that is newer than the item. That fails a run that was to make the
+    /// trees equal.
+    pub(super) fn keeps_newer(&self, item: &Item<S>, old: &InodeOf<T>) -> Result<bool> {
+        if !self.options.keeps_newer || !old.is_newer_file_than(&item.inode) {
+            return Ok(false);
+        }
+
+        self.report.newer();
+        if self.options.archive || self.options.delete || !item.inode.is_file() {
+            let cause = "is newer than its source, and stays (--replace-newer replaces it)";
+            return Err(CliError::failed(self.shown(&item.path), cause));
+        }
+        Ok(true)
     }
 
     /// Gives an earlier copy the item's attributes. False: it cannot serve as the copy.
@@ -81,6 +102,7 @@ impl<S: Tree, T: Tree> Engine<S, T> {
             return Ok(true);
         }
 
+        self.check_unprotected(old, &item.path)?;
         if !self.options.dry_run {
             let changes_flags = steps.iter().any(|step| matches!(step, Step::Flags(_)));
             let _flags = if changes_flags { Some(self.flags_lock.write().await) } else { None };
@@ -97,6 +119,10 @@ impl<S: Tree, T: Tree> Engine<S, T> {
         dir: &TargetDir<T>,
         old: Option<&InodeOf<T>>,
     ) -> Result<Option<InodeId>> {
+        if let Some(old) = old {
+            self.check_unprotected(old, &item.path)?;
+        }
+
         let created = match self.writable(dir).await?.map(|dir| Draft::new(dir, &item.path, old)) {
             Some(draft) if item.inode.is_file() => Some(self.copy_file(item.clone(), &draft).await?),
             Some(draft) => Some(self.copy_special(item, &draft).await?),
@@ -140,9 +166,15 @@ impl<S: Tree, T: Tree> Engine<S, T> {
         handle: &T::Handle,
         flush: impl Future<Output = Result>,
     ) -> Result<InodeId> {
+        if let Some(old) =
+            draft.old.filter(|old| !self.options.archive && old.is_file() && item.inode.is_file())
+        {
+            self.take_over(handle, old).await.about(self.shown(&item.path))?;
+        }
+
         let mut new = self.inspect_target(handle, &item.path).await?;
         new.attributes.mtime = None;
-        let wanted = self.wanted(item, &self.inherited(&new, draft.old));
+        let wanted = self.wanted(item, &new.attributes);
         let flags = wanted.flags;
         self.settle(&new, Attributes { flags: flags & !PROTECTING_FLAGS, ..wanted }, &item.path).await?;
         flush.await?;
@@ -157,17 +189,29 @@ impl<S: Tree, T: Tree> Engine<S, T> {
         Ok(new.id)
     }
 
-    /// Without `--archive`, a file that is replaced leaves its mode and, for root, its owner to the new one.
-    fn inherited(&self, new: &InodeOf<T>, old: Option<&InodeOf<T>>) -> Attributes {
-        let mut attributes = new.attributes.clone();
-        if let Some(old) = old.filter(|old| !self.options.archive && old.is_file() && new.is_file()) {
-            attributes.mode = old.attributes.mode.map(|mode| mode & 0o777);
-            if self.target.user().is_root() {
-                attributes.uid = old.attributes.uid;
-                attributes.gid = old.attributes.gid;
+    /// Without `--archive`, a file that is replaced leaves its group, its permissions and, for root, its owner
+    /// to the new one.
+    async fn take_over(&self, new: &T::Handle, old: &InodeOf<T>) -> TreeResult {
+        let old = self.target.inspect(&old.handle, Detail::Access).await?.attributes;
+        let mut current = self.target.inspect(new, Detail::Access).await?.attributes;
+
+        let uid = if self.target.user().is_root() { old.uid } else { current.uid };
+        if (uid, old.gid) != (current.uid, current.gid) {
+            match self.target.apply(new, &Step::Owner { uid, gid: old.gid }).await {
+                Ok(()) => (current.uid, current.gid) = (uid, old.gid),
+                Err(error) if error.is_refusal() => {}
+                Err(error) => return Err(error),
             }
         }
-        attributes
+
+        let acl = old.xattrs.get(acl::ACCESS).cloned();
+        let access = Access { uid: old.uid, gid: old.gid, mode: old.mode.unwrap_or(0), acl };
+        let Access { mode, acl, .. } = access.handed_to(current.uid, current.gid)?;
+        let xattrs = acl.into_iter().map(|value| (acl::ACCESS.to_vec(), value)).collect();
+        for step in plan(&current, &Attributes { mode: Some(mode), xattrs, ..current.clone() }) {
+            self.target.apply(new, &step).await?;
+        }
+        Ok(())
     }
 
     /// Returns whether the temporary name is removed. Otherwise the next run does that.

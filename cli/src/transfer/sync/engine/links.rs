@@ -81,6 +81,10 @@ impl<S: Tree, T: Tree> Engine<S, T> {
         id: InodeId,
         path: &[u8],
     ) -> Result<bool> {
+        if let Some(old) = old {
+            self.check_unprotected(old, &item.path)?;
+        }
+
         let Some(dir) = self.writable(dir).await? else { return Ok(true) };
         let Some(copy) = self.target_at(path).await?.filter(|copy| copy.id == id) else { return Ok(false) };
         // The source may have changed since, or given the inode number to another file.

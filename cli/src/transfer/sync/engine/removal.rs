@@ -102,6 +102,7 @@ impl<S: Tree, T: Tree> Engine<S, T> {
         path: &[u8],
         old: InodeOf<T>,
     ) -> Result<bool> {
+        self.check_unprotected(&old, path)?;
         let dir = Rc::new(self.open_directory(old.clone(), path).await?);
         let mut removed = in_task(self.emptying_task(&dir)).await;
         if matches!(removed, Ok(true)) {
@@ -122,6 +123,7 @@ impl<S: Tree, T: Tree> Engine<S, T> {
     }
 
     pub(super) async fn remove_name(&self, dir: &TargetDir<T>, path: &[u8], old: &InodeOf<T>) -> Result {
+        self.check_unprotected(old, path)?;
         if let Some(dir) = self.writable(dir).await? {
             let remove = self.target.remove(dir, name_of(path), old.is_dir());
             self.unprotected(&[old], remove).await.about(self.shown(path))?;

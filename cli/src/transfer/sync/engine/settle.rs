@@ -102,7 +102,12 @@ impl<S: Tree, T: Tree> Engine<S, T> {
 
     /// The handle through which a directory's entries are changed. A dry run gets none.
     pub(super) async fn writable<'d>(&self, dir: &'d TargetDir<T>) -> Result<Option<&'d T::Handle>> {
-        let Some(inode) = dir.inode.as_ref().filter(|_| !self.options.dry_run) else { return Ok(None) };
+        let Some(inode) = &dir.inode else { return Ok(None) };
+        self.check_unprotected(inode, &dir.path)?;
+        if self.options.dry_run {
+            return Ok(None);
+        }
+
         let prepare = async || {
             if inode.attributes.is_protected() {
                 self.lift_flags(inode).await.about(self.shown(&dir.path))?;
@@ -115,6 +120,19 @@ impl<S: Tree, T: Tree> Engine<S, T> {
         };
         dir.writable.get_or_try_init(prepare).await?;
         Ok(Some(&inode.handle))
+    }
+
+    pub(super) fn is_untouchable(&self, inode: &InodeOf<T>) -> bool {
+        inode.attributes.is_protected() && !self.options.unprotects
+    }
+
+    /// Must precede each change of what the target had before this run.
+    pub(super) fn check_unprotected(&self, inode: &InodeOf<T>, path: &[u8]) -> Result {
+        if self.is_untouchable(inode) {
+            let cause = "is immutable or append-only, and stays as it is (--unprotect changes it)";
+            return Err(CliError::failed(self.shown(path), cause));
+        }
+        Ok(())
     }
 
     fn lacks_as_owner(&self, inode: &InodeOf<T>, rights: u32) -> bool {

@@ -62,6 +62,10 @@ impl Cluster {
             mtime: Some(mtime),
             ..Attributes::default()
         };
+        if detail == Detail::Access && attr.has_acl {
+            let value = client.getxattr(cred, ino, acl::ACCESS).await?;
+            attributes.xattrs.insert(acl::ACCESS.to_vec(), value.to_vec());
+        }
         if detail == Detail::Full {
             attributes.flags = attr.flags & STORED_FLAGS;
             for name in client.listxattr(cred, ino).await? {
@@ -197,6 +201,7 @@ impl Tree for Cluster {
 
     async fn open(&self, inode: &InodeNo) -> TreeResult<Self::File> {
         let flags = OpenFlags { read: true, ..OpenFlags::default() };
+        self.remote.fs().check_owner(&self.remote.client.getattr(*inode).await?, flags)?;
         Ok(self.remote.client.open(&self.remote.cred, *inode, flags).await?)
     }
 

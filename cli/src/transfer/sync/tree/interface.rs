@@ -65,6 +65,8 @@ pub type InodeId = [u64; 2];
 pub enum Detail {
     /// It appears to have no xattrs and no flags.
     Basic,
+    /// Of these, it has only its access ACL.
+    Access,
     Full,
 }
 
@@ -118,6 +120,18 @@ impl<H> Inode<H> {
     pub fn has_contents_of<O>(&self, other: &Inode<O>) -> bool {
         let has_same_data = self.stamp.size == other.stamp.size && self.stamp.mtime == other.stamp.mtime;
         self.shape == other.shape && (has_same_data || !self.is_file())
+    }
+
+    /// Whether this is a file that was modified after the other inode.
+    pub fn is_newer_file_than<O>(&self, other: &Inode<O>) -> bool {
+        let own = self.stamp.mtime;
+        let others = other.stamp.mtime;
+        // FAT rounds a time up to an even second.
+        let may_be_rounded = self.stamp.size == other.stamp.size
+            && own.nanos == 0
+            && own.seconds.saturating_sub(others.seconds) <= 2
+            && others.nanos != 0;
+        self.is_file() && (own.seconds, own.nanos) > (others.seconds, others.nanos) && !may_be_rounded
     }
 }
 

@@ -11,6 +11,7 @@ use crate::{Result, format};
 use bytes::Bytes;
 use dfs_client::transfer::ranges;
 use dfs_client::v1::{Cred, Kind, Timestamp};
+use dfs_proto::posix::acl;
 use rustix::fs::{self, AtFlags, CWD, FileType, IFlags, Mode, OFlags, Timespec, Timestamps, XattrFlags};
 use rustix::io::Errno;
 use std::collections::BTreeMap;
@@ -264,7 +265,7 @@ fn describe(inode: &Handle, detail: Detail) -> io::Result<Inode<Handle>> {
         atime: timestamp(meta.atime(), meta.atime_nsec()),
         mtime: Some(mtime),
         flags: if has_flags { read_flags(inode)? } else { 0 },
-        xattrs: if detail == Detail::Full { read_xattrs(&path_of(inode))? } else { BTreeMap::new() },
+        xattrs: if detail == Detail::Basic { BTreeMap::new() } else { read_xattrs(&path_of(inode), detail)? },
     };
 
     Ok(Inode {
@@ -286,14 +287,15 @@ fn read_flags(inode: &File) -> io::Result<u32> {
     }
 }
 
-fn read_xattrs(path: &str) -> io::Result<BTreeMap<Vec<u8>, Vec<u8>>> {
+fn read_xattrs(path: &str, detail: Detail) -> io::Result<BTreeMap<Vec<u8>, Vec<u8>>> {
     let names = match read_sized(|buffer| fs::listxattr(path, buffer)) {
         Err(Errno::OPNOTSUPP) => Vec::new(),
         names => names?,
     };
 
     let mut xattrs = BTreeMap::new();
-    for name in names.split(|byte| *byte == 0).filter(|name| !name.is_empty()) {
+    let is_wanted = |name: &&[u8]| !name.is_empty() && (detail == Detail::Full || *name == acl::ACCESS);
+    for name in names.split(|byte| *byte == 0).filter(is_wanted) {
         let value = read_sized(|buffer| fs::getxattr(path, name, buffer));
         if value != Err(Errno::NODATA) {
             xattrs.insert(name.to_vec(), value?);
