@@ -71,13 +71,6 @@ impl Context {
         (cluster_of(&admin)? == cluster_of(client)?).then_some(admin)
     }
 
-    /// As [`Context::with_remote`], and refuses a relative path that could also start in the shell's
-    /// directory.
-    pub async fn with_unambiguous_paths<T>(&self, work: impl AsyncFnOnce(&Remote) -> Result<T>) -> Result<T> {
-        self.with_remote(async |remote| work(&Remote { refuses_ambiguity: true, ..remote.clone() }).await)
-            .await
-    }
-
     /// Connects, runs `work`, and ends the session, which flushes.
     pub async fn with_remote<T>(&self, work: impl AsyncFnOnce(&Remote) -> Result<T>) -> Result<T> {
         let remote = Remote::connect(self.env.clone(), self.config()?).await?;

@@ -1,7 +1,22 @@
 //! Commands that continue after the failure of one argument.
 
-use crate::Result;
 use crate::error::{CliError, print_error};
+use crate::{Result, format};
+use std::collections::HashSet;
+
+/// The files that a command has written. A later source of the same name must not replace one.
+#[derive(Default)]
+pub struct Written(HashSet<Vec<u8>>);
+
+impl Written {
+    pub fn claim(&mut self, source: &[u8], target: &[u8]) -> Result {
+        if self.0.insert(target.to_vec()) {
+            return Ok(());
+        }
+        let cause = format!("would overwrite the file just made, {}", format::name(target));
+        Err(CliError::failed(format::name(source), cause))
+    }
+}
 
 /// Processes several arguments: reports each error at once and continues with the next argument.
 pub struct Each {

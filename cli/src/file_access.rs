@@ -30,11 +30,15 @@ pub struct Remote {
     pub umask: u32,
     pub current_dir: CurrentDir,
     /// Where the command's relative paths start.
-    pub start: Arc<OnceCell<Vec<u8>>>,
-    /// Whether the command's paths in a mount stand for the mount's files.
-    pub translates: Arc<OnceCell<bool>>,
-    /// A relative path with two meanings is an error instead of a warning.
-    pub refuses_ambiguity: bool,
+    pub start: Arc<OnceCell<Start>>,
+    /// Set once a path in a mount has stood for the mount's file.
+    pub translates: Arc<OnceCell<()>>,
+}
+
+pub struct Start {
+    pub path: Vec<u8>,
+    /// It is the shell's directory in a mount.
+    pub is_shells: bool,
 }
 
 /// Whether a path's last component is followed when it is a symlink.
@@ -107,7 +111,6 @@ impl Remote {
             current_dir,
             start: Arc::default(),
             translates: Arc::default(),
-            refuses_ambiguity: false,
         })
     }
 

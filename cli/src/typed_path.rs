@@ -1,27 +1,34 @@
 //! Turns a path as the user typed it into an absolute path of the cluster.
 //!
-//! A relative path starts at the directory of `dfs cd`. A path in a mount of this cluster stands for the file
-//! that the mount shows there, but only if it makes no sense as a path of the cluster: a command that works
-//! without a mount must do the same beside one. The exception is a command that destroys or overwrites: it
-//! refuses a relative path that makes sense in both directories.
+//! All relative paths of a command start in one directory, whatever exists there:
+//!
+//! | The shell is in | Without `dfs cd` | With it |
+//! |---|---|---|
+//! | No mount | The root | Its directory |
+//! | A mount that this session can follow | The shell's directory | Refused if the shell has moved since |
+//! | Any other mount of dfs | Refused | Likewise |
+//!
+//! An absolute path in a mount of this cluster stands for the file that the mount shows there, but only if it
+//! makes no sense as a path of the cluster: a command that works without a mount must not act elsewhere beside
+//! one.
 
-use crate::current_dir::CurrentDir;
-use crate::error::{About, CliError, print_error};
-use crate::file_access::{Last, Place, Remote, components, join, missing};
+use crate::current_dir::{CWD_VARIABLE, CurrentDir};
+use crate::error::{About, CliError};
+use crate::file_access::{Last, Place, Remote, Start, components, join, missing};
 use crate::{Result, format, mount_table};
 use dfs_client::InodeNo;
-use dfs_client::mount_ioctl::{IDENTIFY, IDENTITY_LEN, InodeIdentity};
+use dfs_client::mount_ioctl::InodeIdentity;
 use dfs_client::v1::Attr;
 use dfs_proto::limits::PATH_MAX;
-use std::ffi::OsStr;
+use rustix::fs::{AtFlags, CWD, StatxFlags};
+use std::ffi::{OsStr, OsString};
 use std::io::ErrorKind;
-use std::os::fd::AsRawFd;
-use std::os::unix::ffi::OsStrExt;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
-/// How long a mount may take to identify its root.
-const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a mount may take to answer.
+const MOUNT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What must exist for a command to accept a path.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -33,14 +40,6 @@ pub enum Needs {
     Nothing,
 }
 
-impl Needs {
-    /// For a path that the command removes. A relative one never falls back to the shell's directory: a retry
-    /// would remove a second file.
-    pub fn to_remove(path: &[u8]) -> Self {
-        if path.starts_with(b"/") { Self::Entry } else { Self::Parent }
-    }
-}
-
 impl Remote {
     /// Resolves a path as the user typed it. Its last name may be missing, the directories above it not.
     pub async fn walk(&self, path: &[u8], last: Last) -> Result<Place> {
@@ -49,7 +48,7 @@ impl Remote {
 
     /// As [`Remote::walk`]; `None`: a directory above it is missing.
     pub async fn find(&self, path: &[u8], last: Last, needs: Needs) -> Result<Option<Place>> {
-        self.resolve(&Box::pin(self.absolute(path, needs)).await?, path, last).await
+        self.resolve(&Box::pin(self.absolute_as(path, needs, last)).await?, path, last).await
     }
 
     /// What is at a path.
@@ -82,155 +81,142 @@ impl Remote {
     }
 
     pub async fn absolute(&self, path: &[u8], needs: Needs) -> Result<Vec<u8>> {
+        self.absolute_as(path, needs, Last::Follow).await
+    }
+
+    /// `last`: what the command does to a symlink at the path's end.
+    pub async fn absolute_as(&self, path: &[u8], needs: Needs, last: Last) -> Result<Vec<u8>> {
         // An empty path must stay invalid.
         if !is_relative(path) {
-            return Ok(self.translated(path, needs).await.unwrap_or_else(|| path.to_vec()));
+            return Ok(self.translated(path, needs).await?.unwrap_or_else(|| path.to_vec()));
         }
 
-        // The first relative path decides for all, so that the two paths of a move start in the same
-        // directory.
-        let start = self.start.get_or_try_init(|| self.choose_start(path, needs)).await?;
-        Ok(join(start, path))
-    }
-
-    /// Fails if a path exists both in the directory of `dfs cd` and in the shell's. A command passes all that
-    /// it will remove or change, before its first change.
-    pub async fn refuse_ambiguous(&self, paths: &[impl AsRef<OsStr>]) -> Result {
-        let paths = paths.iter().map(|path| path.as_ref().as_bytes().to_vec()).collect();
-        self.refuse_two_meanings(paths, Needs::Entry).await
-    }
-
-    /// Fails if writing to `target` would overwrite something in the directory of `dfs cd`, and would also
-    /// work in the shell's. `names`: what is written into `target` if it is a directory.
-    pub async fn refuse_ambiguous_target(&self, target: &[u8], names: &[Vec<u8>]) -> Result {
-        if !is_relative(target) {
-            return Ok(());
+        let start = self.start().await?;
+        if start.is_shells {
+            let local = PathBuf::from(OsStr::from_bytes(path));
+            let follows = last == Last::Follow || (last == Last::Keep && path.ends_with(b"/"));
+            let cause = match ask_mount(move || leaves_mount(&local, follows)).await {
+                Some(false) => return Ok(join(&start.path, path)),
+                Some(true) => "leads out of the shell's mount, or through an absolute symlink",
+                None => "cannot be checked, because the shell's mount does not answer",
+            };
+            return Err(CliError::Usage(format!("'{}' {cause}: give an absolute path", format::name(path))));
         }
-
-        let place = self.resolve(&join(&self.current_dir.get()?, target), target, Last::Follow).await;
-        let paths = if matches!(place, Ok(Some(place)) if place.is_dir()) {
-            names.iter().map(|name| join(target, name)).collect()
-        } else {
-            vec![target.to_vec()]
-        };
-        self.refuse_two_meanings(paths, Needs::Parent).await
+        Ok(join(&start.path, path))
     }
 
-    async fn refuse_two_meanings(&self, mut paths: Vec<Vec<u8>>, needs: Needs) -> Result {
-        paths.retain(|path| is_relative(path));
+    /// Where relative paths start.
+    pub async fn working_dir(&self) -> Result<Vec<u8>> {
+        Ok(self.start().await?.path.clone())
+    }
+
+    /// A command's paths, or the working directory if there are none.
+    pub async fn paths_or_working_dir(&self, paths: &[OsString]) -> Result<Vec<Vec<u8>>> {
         if paths.is_empty() {
-            return Ok(());
+            return Ok(vec![self.working_dir().await?]);
         }
+        Ok(paths.iter().cloned().map(OsStringExt::into_vec).collect())
+    }
 
-        let current = self.current_dir.get()?;
-        let shell = self.shell_dir().await;
-        let shell_is_elsewhere = match &shell {
-            Some(shell) => *shell != current,
-            None => self.shell_is_in_other_dir(&current).await,
-        };
-        if !shell_is_elsewhere {
-            return Ok(());
-        }
-
-        for path in &paths {
-            // The command itself reports a path that does not resolve.
-            let found = self.resolve(&join(&current, path), path, Last::Keep).await;
-            let Some(at_risk) = found.ok().flatten().filter(|place| place.attr.is_some()) else { continue };
-
-            let second = match &shell {
-                Some(shell) => self.resolve(&join(shell, path), path, Last::Keep).await.ok(),
-                None => None,
-            };
-            let has_second_meaning = match second {
-                Some(Some(other)) => {
-                    (other.attr.is_some() || needs == Needs::Parent) && !is_same_entry(&at_risk, &other)
-                }
-                Some(None) => false,
-                None => makes_sense_locally(path, needs),
-            };
-
-            if has_second_meaning {
-                let advice = describe_ambiguity(&current, shell.as_deref());
-                return Err(CliError::Usage(format!("'{}' is ambiguous: {advice}", format::name(path))));
-            }
+    /// Refuses a command before its first change, if that would happen at one of its later paths.
+    pub async fn check_paths(&self, paths: &[OsString], needs: Needs, last: Last) -> Result {
+        for path in paths {
+            self.absolute_as(path.as_bytes(), needs, last).await?;
         }
         Ok(())
     }
 
-    /// Where a relative path starts: the directory of `dfs cd`, unless it makes sense only in the shell's.
-    async fn choose_start(&self, path: &[u8], needs: Needs) -> Result<Vec<u8>> {
-        let current = self.current_dir.get()?;
-        let Some(shell) = self.shell_dir().await.filter(|shell| *shell != current) else {
-            if self.refuses_ambiguity {
-                self.refuse_two_meanings(vec![path.to_vec()], Needs::Entry).await?;
+    async fn start(&self) -> Result<&Start> {
+        self.start.get_or_try_init(|| Box::pin(self.choose_start())).await
+    }
+
+    async fn choose_start(&self) -> Result<Start> {
+        if let Some(path) = CurrentDir::from_environment() {
+            if is_relative(&path) {
+                return Err(CliError::Usage(format!("{CWD_VARIABLE}: not an absolute path")));
             }
-            if self.shell_is_in_other_dir(&current).await {
-                print_error(&format!("warning: {}", describe_ambiguity(&current, None)));
-            }
-            return Ok(current);
+            return Ok(Start { path, is_shells: false });
+        }
+
+        let Some(choice) = self.current_dir.get()? else {
+            let shell = self.shell_dir().await?;
+            return Ok(Start { is_shells: shell.is_some(), path: shell.unwrap_or_else(|| b"/".to_vec()) });
         };
 
-        let is_in_shell_dir = needs == Needs::FormerEntry
-            || (needs == Needs::Entry && !self.is_absent(&join(&shell, path)).await);
-        if is_in_shell_dir && self.is_absent(&join(&current, path)).await {
-            return Ok(shell);
+        if choice.shell_has_moved()
+            && let Some(shell) = self.shell_dir().await?
+        {
+            if shell == choice.path {
+                return Ok(Start { path: shell, is_shells: true });
+            }
+            return Err(CliError::Usage(format!(
+                "a relative path is ambiguous: `dfs cd` chose {}, but the shell has moved to {} since. Give an \
+                 absolute path, or run `dfs cd` to follow the shell",
+                format::name(&choice.path),
+                format::name(&shell)
+            )));
         }
-
-        let line = describe_ambiguity(&current, Some(&shell));
-        if self.refuses_ambiguity {
-            return Err(CliError::Usage(line));
-        }
-        print_error(&format!("warning: {line}"));
-        Ok(current)
+        Ok(Start { path: choice.path, is_shells: false })
     }
 
-    /// The cluster's path of the process's working directory, if that is in a mount of this cluster.
-    async fn shell_dir(&self) -> Option<Vec<u8>> {
-        let dir = std::env::current_dir().ok()?;
-        self.through_mount(&mount_of(&dir)?, &dir).await
+    /// The cluster's path of the process's working directory. None: that is in no mount of dfs.
+    async fn shell_dir(&self) -> Result<Option<Vec<u8>>> {
+        let refusal = |cause: &str| {
+            CliError::Usage(format!(
+                "{cause}: give an absolute path, or choose a directory with `dfs cd DIR`"
+            ))
+        };
+        let local = std::env::current_dir().map_err(|_| refusal("the shell's directory is gone"))?;
+        let Some(point) = mount_table::dfs_mount_of(&local) else { return Ok(None) };
+
+        match self.through_mount(&point, &local).await {
+            Some(path) if self.is_shell_dir(&path).await => Ok(Some(path)),
+            _ => Err(refusal(&format!(
+                "the shell is in {}, which this command cannot find in its cluster; the mount may be of another \
+                 cluster, identity or snapshot",
+                local.display()
+            ))),
+        }
     }
 
-    /// Whether the shell is in a directory of this cluster other than `dir`. Unlike [`Remote::shell_dir`], it
-    /// also works if the mount shows a snapshot, or its identity is confined to another root.
-    async fn shell_is_in_other_dir(&self, dir: &[u8]) -> bool {
-        let Some(local) = std::env::current_dir().ok().filter(|local| mount_of(local).is_some()) else {
+    /// The kernel's path of a directory may be outdated: another client may have renamed it.
+    async fn is_shell_dir(&self, path: &[u8]) -> bool {
+        let Ok(Some(Place { attr: Some(attr), .. })) = self.resolve(path, path, Last::Follow).await else {
             return false;
         };
 
-        let identifying = tokio::task::spawn_blocking(move || identify(&local));
-        let Ok(Ok(Some(shell))) = tokio::time::timeout(IDENTIFY_TIMEOUT, identifying).await else {
-            return false;
-        };
-
-        let attr = self.resolve(dir, dir, Last::Follow).await.ok().flatten().and_then(|place| place.attr);
-        attr.is_some_and(|attr| {
-            shell.is_other_inode_of_same_cluster(&InodeIdentity::new(&self.client.cluster_id(), &attr))
-        })
+        match ask_mount(|| InodeIdentity::of(Path::new("."))).await {
+            Some(Ok(shell)) => shell.is_same_inode(&InodeIdentity::new(&self.client.cluster_id(), &attr)),
+            Some(Err(error)) => error.kind() == ErrorKind::PermissionDenied,
+            None => false,
+        }
     }
 
-    async fn translated(&self, path: &[u8], needs: Needs) -> Option<Vec<u8>> {
+    async fn translated(&self, path: &[u8], needs: Needs) -> Result<Option<Vec<u8>>> {
         let local = Path::new(OsStr::from_bytes(path));
-        let point = mount_of(local)?;
+        let Some(point) = mount_of(local) else { return Ok(None) };
         if !self.is_absent(point.as_os_str().as_bytes()).await {
-            return None;
+            return Ok(None);
         }
+        let Some(translated) = self.through_mount(&point, local).await else { return Ok(None) };
 
-        let translated = self.through_mount(&point, local).await?;
         let could_be_created = needs == Needs::Nothing || (needs == Needs::Parent && local == point);
-        // Here too, the first path decides.
-        let decide = async || {
-            let is_literal = could_be_created
-                && !self.is_absent(point.parent().unwrap_or(&point).as_os_str().as_bytes()).await;
-            if is_literal {
-                print_error(&format!(
-                    "warning: {} is taken as a path of the cluster; the mount's file is {}",
+        let check = async || {
+            let above = point.parent().unwrap_or(&point);
+            if could_be_created && !self.is_absent(above.as_os_str().as_bytes()).await {
+                return Err(CliError::Usage(format!(
+                    "'{}' is ambiguous: give {} for the mount's file, or set {CWD_VARIABLE}=/ for that path of \
+                     the cluster",
                     local.display(),
                     format::name(&translated)
-                ));
+                )));
             }
-            !is_literal
+            Ok(())
         };
-        self.translates.get_or_init(decide).await.then_some(translated)
+
+        // After one path of the mount, the others are meant the same way.
+        self.translates.get_or_try_init(check).await?;
+        Ok(Some(translated))
     }
 
     async fn is_absent(&self, path: &[u8]) -> bool {
@@ -239,13 +225,13 @@ impl Remote {
             .is_ok_and(|place| place.is_none_or(|place| place.attr.is_none()))
     }
 
-    pub async fn through_mount(&self, point: &Path, path: &Path) -> Option<Vec<u8>> {
-        let identifying = tokio::task::spawn_blocking({
+    async fn through_mount(&self, point: &Path, path: &Path) -> Option<Vec<u8>> {
+        let identify = {
             let point = point.to_owned();
             let path = path.to_owned();
-            move || identify(&point).filter(|_| stays_inside(&point, &path))
-        });
-        let identity = tokio::time::timeout(IDENTIFY_TIMEOUT, identifying).await.ok()?.ok()??;
+            move || if stays_inside(&point, &path) { InodeIdentity::of(&point).ok() } else { None }
+        };
+        let identity = ask_mount(identify).await??;
 
         let attr = self.client.getattr(identity.ino()).await.ok()?;
         if InodeIdentity::new(&self.client.cluster_id(), &attr) != identity {
@@ -274,28 +260,9 @@ impl Remote {
     }
 }
 
-fn describe_ambiguity(current: &[u8], shell: Option<&[u8]>) -> String {
-    let Some(shell) = shell else {
-        return format!(
-            "relative paths start at {}, but the shell is in another directory: give an absolute path",
-            format::name(current)
-        );
-    };
-
-    format!(
-        "relative paths start at {}, but the shell is in {}: give an absolute path, or run dfs cd \"$PWD\"",
-        format::name(current),
-        format::name(shell)
-    )
-}
-
-/// Two hard links are different entries, but `.` and a directory's name are the same.
-fn is_same_entry(one: &Place, other: &Place) -> bool {
-    if one.is_dir() {
-        one.attr.map(|attr| attr.ino) == other.attr.map(|attr| attr.ino)
-    } else {
-        one.parent == other.parent && one.name == other.name
-    }
+/// None: the mount does not answer.
+async fn ask_mount<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+    tokio::time::timeout(MOUNT_TIMEOUT, tokio::task::spawn_blocking(call)).await.ok()?.ok()
 }
 
 /// An absolute path without `.` and `..`, as a shell's `cd` computes it.
@@ -311,17 +278,25 @@ pub fn normalized(path: &[u8]) -> Vec<u8> {
     [b"/".to_vec(), names.join(&b'/')].concat()
 }
 
-pub fn is_relative(path: &[u8]) -> bool {
+fn is_relative(path: &[u8]) -> bool {
     !path.is_empty() && !path.starts_with(b"/")
 }
 
-/// Asks the mount about a relative path. An error such as a timeout leaves the doubt.
-fn makes_sense_locally(path: &[u8], needs: Needs) -> bool {
-    let path = Path::new(".").join(OsStr::from_bytes(path));
-    let needed = path.parent().filter(|parent| needs == Needs::Parent && parent.is_dir()).unwrap_or(&path);
-    !needed
-        .symlink_metadata()
-        .is_err_and(|error| matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory))
+/// Whether a relative path passes through something that the shell and the cluster resolve differently: `..`
+/// at the mount's top, another mount, or an absolute symlink.
+fn leaves_mount(path: &Path, follows_last: bool) -> bool {
+    let mount = |path: &Path, flags| {
+        let found = rustix::fs::statx(CWD, path, flags, StatxFlags::MNT_ID).ok()?;
+        Some((found.stx_dev_major, found.stx_dev_minor, found.stx_mnt_id))
+    };
+    let own = mount(Path::new("."), AtFlags::empty());
+
+    path.ancestors().any(|part| {
+        let follows = follows_last || part != path;
+        let flags = if follows { AtFlags::empty() } else { AtFlags::SYMLINK_NOFOLLOW };
+        let is_absolute_link = follows && part.read_link().is_ok_and(|target| target.is_absolute());
+        is_absolute_link || mount(part, flags).is_some_and(|found| Some(found) != own)
+    })
 }
 
 fn mount_of(path: &Path) -> Option<PathBuf> {
@@ -336,12 +311,4 @@ fn stays_inside(point: &Path, path: &Path) -> bool {
     path.ancestors()
         .filter(|path| path.is_symlink())
         .all(|link| link.canonicalize().is_ok_and(|target| target.starts_with(point)))
-}
-
-fn identify(point: &Path) -> Option<InodeIdentity> {
-    let dir = std::fs::File::open(point).ok()?;
-    let mut bytes = [0; IDENTITY_LEN];
-    // SAFETY: the request's number includes the buffer's length, and FUSE writes no more than that.
-    let result = unsafe { libc::ioctl(dir.as_raw_fd(), libc::Ioctl::from(IDENTIFY), bytes.as_mut_ptr()) };
-    (result == 0).then_some(InodeIdentity(bytes))
 }

@@ -39,15 +39,6 @@ impl InodeIdentity {
         InodeNo(u64::from_le_bytes(std::array::from_fn(|at| self.0[at])))
     }
 
-    /// Whether both are of one cluster, and were born at different times or are not both live. Inode numbers
-    /// are not compared, because a confined identity has another number for its root.
-    #[must_use]
-    pub fn is_other_inode_of_same_cluster(&self, other: &Self) -> bool {
-        let is_other =
-            self.0[BIRTH_TIME] != other.0[BIRTH_TIME] || self.ino().is_live() != other.ino().is_live();
-        is_other && self.0[BIRTH_TIME.end..] == other.0[BIRTH_TIME.end..]
-    }
-
     /// Asks the mount that holds a file or a directory.
     ///
     /// # Errors

@@ -204,7 +204,7 @@ async fn create(context: &Context, args: Create) -> Result {
         }
 
         let (path, (place, attr)) = context
-            .with_unambiguous_paths(async |remote| {
+            .with_remote(async |remote| {
                 Ok((remote.absolute(&path, Needs::Entry).await?, remote.existing(&path, Last::Follow).await?))
             })
             .await?;

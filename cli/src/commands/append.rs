@@ -2,10 +2,11 @@
 
 use crate::context::Context;
 use crate::error::{About, CliError};
-use crate::file_access::Remote;
+use crate::file_access::{Place, Remote};
 use crate::transfer::Progress;
 use crate::{Result, format, json};
-use dfs_client::transfer::{Observer, STEP, fill};
+use dfs_client::transfer::overlap::ClusterOperand;
+use dfs_client::transfer::{Observer, STEP, fill, refuse_overlap};
 use dfs_client::v1::{Create, Kind};
 use dfs_client::{InodeNo, OpenFile, OpenFlags, Privileges};
 use std::ffi::OsString;
@@ -39,10 +40,15 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let path = args.target.as_bytes();
     context
         .with_remote(async |remote| {
-            remote.refuse_ambiguous_target(path, &[]).await?;
-
             let progress = Progress::new(context.output, None).about("catching signals")?;
-            let file = open(remote, path).await?;
+            let place = remote.file_place(path).await?;
+            // A file that is appended to itself has no end.
+            let source = if args.source == "-" { Path::new("/dev/stdin") } else { Path::new(&args.source) };
+            let in_cluster =
+                ClusterOperand { attr: place.attr.filter(|_| !place.is_dir()), ..ClusterOperand::default() };
+            refuse_overlap(&remote.fs(), source, in_cluster).await?;
+
+            let file = open(remote, place).await?;
             progress.bar.set_message(format::name(path));
 
             let work = async {
@@ -77,12 +83,12 @@ pub async fn run(context: &Context, args: Args) -> Result {
         .await
 }
 
-async fn open(remote: &Remote, path: &[u8]) -> Result<Arc<OpenFile>> {
+async fn open(remote: &Remote, place: Place) -> Result<Arc<OpenFile>> {
     let flags = OpenFlags { write: true, append: true, ..OpenFlags::default() };
-    let place = remote.file_place(path).await?;
     let shown = place.shown();
     match &place.attr {
         Some(attr) if attr.kind() == Kind::File => {
+            remote.fs().check_owner(attr, flags).about(&shown)?;
             remote.client.open(&remote.cred, InodeNo(attr.ino), flags).await.about(shown)
         }
         Some(attr) => Err(CliError::failed(shown, format!("is a {}, not a file", format::kind(attr.kind())))),

@@ -2,14 +2,13 @@
 //! changed.
 
 use crate::context::Context;
-use crate::each::Each;
-use crate::error::{About, CliError};
+use crate::each::{Each, Written};
+use crate::error::{About, CliError, print_error};
 use crate::file_access::{Last, Place, Remote, base_name, ends_with_dot, join, missing};
-use crate::typed_path::Needs;
 use crate::{Result, format, json};
 use dfs_client::tree::{self, Original, TreeCopy};
 use dfs_client::v1::{Attr, Create, ErrorCode, Kind, SetAttr};
-use dfs_client::{FsError, FsResult, InodeNo, OpenFlags};
+use dfs_client::{FsResult, InodeNo, OpenFlags};
 use std::cell::Cell;
 use std::collections::HashSet;
 use std::ffi::OsString;
@@ -29,7 +28,7 @@ pub struct Args {
     /// Keep owners, modes, times, extended attributes and storage policies, as far as you may set them
     #[arg(short, long, default_value_if("archive", "true", "true"))]
     preserve: bool,
-    /// The same as -rp. Hard links become separate files
+    /// As -rp, but fails if an owner or a group cannot be kept. Hard links become separate files
     #[arg(short, long)]
     archive: bool,
     /// Do not overwrite existing files
@@ -42,6 +41,9 @@ struct Copier<'c> {
     args: &'c Args,
     files: Cell<u64>,
     bytes: Cell<u64>,
+    /// The directory that is being copied.
+    top: Cell<Option<u64>>,
+    has_lost_owner: Cell<bool>,
 }
 
 /// A directory whose entries and attributes are still to be copied.
@@ -53,17 +55,23 @@ struct PendingDir {
 }
 
 pub async fn run(context: &Context, remote: &Remote, args: Args) -> Result {
-    // The source decides where relative paths start.
-    remote.absolute(args.sources[0].as_bytes(), Needs::Entry).await?;
     let into_dir = remote.is_target_dir(args.sources.len(), args.target.as_bytes()).await?;
-    let copier = Copier { remote, args: &args, files: Cell::new(0), bytes: Cell::new(0) };
+    let copier = Copier {
+        remote,
+        args: &args,
+        files: Cell::new(0),
+        bytes: Cell::new(0),
+        top: Cell::new(None),
+        has_lost_owner: Cell::new(false),
+    };
     let mut each = Each::new();
-    let mut written = HashSet::new();
+    let mut written = Written::default();
 
     for source in &args.sources {
         each.record(copier.copy_argument(source.as_bytes(), into_dir, &mut written).await)?;
     }
 
+    each.failed |= copier.has_lost_owner.get();
     let files = copier.files.get();
     let bytes = copier.bytes.get();
     context.output.summary(
@@ -98,7 +106,7 @@ impl tree::Copier for Copier<'_> {
 }
 
 impl Copier<'_> {
-    async fn copy_argument(&self, path: &[u8], into_dir: bool, written: &mut HashSet<Vec<u8>>) -> Result {
+    async fn copy_argument(&self, path: &[u8], into_dir: bool, written: &mut Written) -> Result {
         let remote = self.remote;
         let target = self.args.target.as_bytes();
         let (from, source) =
@@ -119,17 +127,15 @@ impl Copier<'_> {
             return Err(missing(&target));
         }
 
-        if !from.is_dir() && !written.insert(target) {
-            return Err(CliError::failed(
-                from.shown(),
-                format!("would overwrite the copy just made, {}", place.shown()),
-            ));
+        if !from.is_dir() {
+            written.claim(path, &target)?;
         }
 
         if from.is_dir() && self.is_below(&place, &source).await.about(place.shown())? {
             return Err(CliError::failed(from.shown(), "cannot be copied into itself"));
         }
 
+        self.top.set(Some(source.ino));
         let Some(copy) = self.copy_inode(source, &from.path, place).await? else { return Ok(()) };
         let top = remote.inode(&source, &from.path).await?;
         let mut each = Each::new();
@@ -153,6 +159,10 @@ impl Copier<'_> {
             Some(old) if old.ino == source.ino => {
                 return Err(CliError::failed(subject, "they are the same file"));
             }
+            // The copy of `a/a` into the parent of `a` would change files before they are read.
+            Some(old) if Some(old.ino) == self.top.get() => {
+                return Err(CliError::failed(subject, "the copy would overwrite its source"));
+            }
             Some(old) if old.kind() != source.kind() => {
                 return Err(CliError::failed(
                     subject,
@@ -173,8 +183,9 @@ impl Copier<'_> {
 
         if self.args.preserve {
             self.remote.history().clone_attrs(&source, &copy).await.about(&subject)?;
-            let mode = self.remote.client.getattr(InodeNo(copy.ino)).await.about(&subject)?.mode;
-            let is_more_permissive = mode & !source.mode != 0;
+            let result = self.remote.client.getattr(InodeNo(copy.ino)).await.about(&subject)?;
+            self.check_owner_kept(&source, &result, &place);
+            let is_more_permissive = result.mode & !source.mode != 0;
             if is_more_permissive {
                 return Err(CliError::failed(
                     subject,
@@ -186,6 +197,13 @@ impl Copier<'_> {
         self.files.update(|files| files + 1);
         self.bytes.update(|bytes| bytes.saturating_add(source.size));
         Ok(None)
+    }
+
+    fn check_owner_kept(&self, source: &Attr, copy: &Attr, place: &Place) {
+        let is_lost = self.args.archive && (source.uid, source.gid) != (copy.uid, copy.gid);
+        if is_lost && !self.has_lost_owner.replace(true) {
+            print_error(&format!("owners are not kept: that needs root (first at {})", place.shown()));
+        }
     }
 
     async fn create_copy(&self, source: &Attr, place: &Place) -> FsResult<Attr> {
@@ -238,12 +256,10 @@ impl Copier<'_> {
         client.access(cred, InodeNo(source.ino), READ).await?;
 
         let file = match old {
-            // The master lets an owner open a file regardless of its mode, and leaves that check to the
-            // kernel.
-            Some(old) if old.uid == cred.uid && !cred.is_root() && old.mode & 0o200 == 0 => {
-                return Err(FsError::from(ErrorCode::ErrorAccess));
+            Some(old) => {
+                self.remote.fs().check_owner(&old, flags)?;
+                client.open(cred, InodeNo(old.ino), flags).await?
             }
-            Some(old) => client.open(cred, InodeNo(old.ino), flags).await?,
             None => client.create_open(cred, new, flags).await?.1,
         };
 
@@ -268,6 +284,8 @@ impl Copier<'_> {
         let added_bits = !dir.source.mode & 0o700;
         if self.args.preserve {
             self.remote.history().clone_attrs(&dir.source, &dir.copy).await?;
+            let result = self.remote.client.getattr(InodeNo(dir.copy.ino)).await?;
+            self.check_owner_kept(&dir.source, &result, &dir.place);
         } else if added_bits != 0 && dir.place.attr.is_none() {
             let change =
                 SetAttr { ino: dir.copy.ino, mode: Some(dir.copy.mode & !added_bits), ..SetAttr::default() };

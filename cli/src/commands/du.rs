@@ -35,7 +35,7 @@ pub async fn run(context: &Context, remote: &Remote, args: Args) -> Result {
     let mut each = Each::new();
     let mut rows = Vec::new();
     let mut values = Vec::new();
-    for path in &remote.current_dir.unless_given(&args.paths)? {
+    for path in &remote.paths_or_working_dir(&args.paths).await? {
         let measured = match args.by {
             Some(by) => measure_owners(remote, path, by).await,
             None => measure(remote, path).await.map(|tree| vec![json::Usage::new(path, &tree)]),

@@ -1,7 +1,7 @@
 //! `dfs get`: downloads files and trees.
 
 use crate::context::Context;
-use crate::each::Each;
+use crate::each::{Each, Written};
 use crate::error::{About, CliError};
 use crate::file_access::{Last, Remote, base_name};
 use crate::transfer::Progress;
@@ -70,17 +70,11 @@ pub async fn run(context: &Context, args: Args) -> Result {
 
     context
         .with_remote(async |remote| {
-            if !pipe && !args.no_clobber {
-                let overwrites = |path: &&Vec<u8>| local_path(path, &target).exists();
-                let sources: Vec<_> =
-                    paths.iter().filter(overwrites).map(|path| OsStr::from_bytes(path)).collect();
-                remote.refuse_ambiguous(&sources).await?;
-            }
-
             let progress = Progress::new(context.output, Some(0)).about("catching signals")?;
             let mut each = Each::new();
+            let mut written = Written::default();
             for path in &paths {
-                each.record(get_path(remote, options, &progress, path, &target, pipe).await)?;
+                each.record(get_path(remote, options, &progress, path, &target, pipe, &mut written).await)?;
             }
             progress.bar.finish_and_clear();
 
@@ -104,6 +98,7 @@ async fn get_path(
     path: &[u8],
     target: &Path,
     pipe: bool,
+    written: &mut Written,
 ) -> Result {
     let (_, attr) = remote.existing(path, Last::Follow).await?;
     progress.bar.set_message(format::name(path));
@@ -119,7 +114,12 @@ async fn get_path(
     if names_missing_dir && attr.kind() != Kind::Dir {
         return Err(CliError::failed(target.display(), "Not a directory"));
     }
-    Ok(download.path(path, &attr, &local_path(path, target)).await?)
+
+    let local = local_path(path, target);
+    if attr.kind() != Kind::Dir && !options.keep_existing {
+        written.claim(path, local.as_os_str().as_bytes())?;
+    }
+    Ok(download.path(path, &attr, &local).await?)
 }
 
 /// Where a source is written.

@@ -4,7 +4,7 @@ use crate::context::Context;
 use crate::each::Each;
 use crate::error::{About, CliError};
 use crate::file_access::{Last, Remote, base_name, join, missing};
-use crate::typed_path::{Needs, normalized};
+use crate::typed_path::normalized;
 use crate::{Result, format, json};
 use dfs_client::InodeNo;
 use dfs_client::transfer::temporary_name;
@@ -27,11 +27,6 @@ pub struct Args {
 }
 
 pub async fn run(context: &Context, remote: &Remote, args: Args) -> Result {
-    if !args.symbolic {
-        // The target decides where relative paths start.
-        remote.absolute(args.targets[0].as_bytes(), Needs::Entry).await?;
-    }
-
     let link = args.link.as_bytes();
     let mut each = Each::new();
     let mut linked = 0;

@@ -123,7 +123,7 @@ enum Command {
     Chmod(chmod::Args),
     /// Change the owner and the group of files
     Chown(chown::Args),
-    /// Set the directory at which your relative paths start
+    /// Set the directory at which the relative paths of this shell start
     Cd(cd::Args),
     /// Show the directory at which your relative paths start
     Pwd,
@@ -240,22 +240,16 @@ pub async fn run(cli: Cli) -> Result {
         Command::Rm(args) => rm::run(&context, args).await,
         Command::Mkdir(args) => mkdir::run(&context, args).await,
         Command::Mv(args) => mv::run(&context, args).await,
-        Command::Cp(args) => {
-            context.with_unambiguous_paths(async |remote| cp::run(&context, remote, args).await).await
-        }
-        Command::Ln(args) => {
-            context.with_unambiguous_paths(async |remote| ln::run(&context, remote, args).await).await
-        }
+        Command::Cp(args) => context.with_remote(async |remote| cp::run(&context, remote, args).await).await,
+        Command::Ln(args) => context.with_remote(async |remote| ln::run(&context, remote, args).await).await,
         Command::Chmod(args) => {
-            context.with_unambiguous_paths(async |remote| chmod::run(&context, remote, args).await).await
+            context.with_remote(async |remote| chmod::run(&context, remote, args).await).await
         }
         Command::Chown(args) => {
-            context.with_unambiguous_paths(async |remote| chown::run(&context, remote, args).await).await
+            context.with_remote(async |remote| chown::run(&context, remote, args).await).await
         }
-        Command::Cd(args) => {
-            context.with_unambiguous_paths(async |remote| cd::run(&context, remote, args).await).await
-        }
-        Command::Pwd => context.with_remote(async |remote| cd::pwd(&context, remote)).await,
+        Command::Cd(args) => context.with_remote(async |remote| cd::run(&context, remote, args).await).await,
+        Command::Pwd => context.with_remote(async |remote| cd::pwd(&context, remote).await).await,
         Command::Local(command) => return local::run(output, command),
         Command::Cache(command) => return cache::run(output, command),
         Command::Doctor => doctor::run(&context).await,
@@ -267,7 +261,7 @@ pub async fn run(cli: Cli) -> Result {
         Command::Set(args) => set::run(&context, args).await,
         Command::Tier(command) => tier::run(&context, command).await,
         Command::Warm(args) => {
-            context.with_unambiguous_paths(async |remote| warm::run(&context, remote, args).await).await
+            context.with_remote(async |remote| warm::run(&context, remote, args).await).await
         }
         Command::Df(args) => df::run(&context, args).await,
         Command::Du(args) => context.with_remote(async |remote| du::run(&context, remote, args).await).await,
@@ -275,7 +269,7 @@ pub async fn run(cli: Cli) -> Result {
             context.with_remote(async |remote| snapshot::run(&context, remote, args).await).await
         }
         Command::Trash(args) => {
-            context.with_unambiguous_paths(async |remote| trash::run(&context, remote, args).await).await
+            context.with_remote(async |remote| trash::run(&context, remote, args).await).await
         }
         Command::Versions(args) => {
             context.with_remote(async |remote| versions::run(&context, remote, args).await).await

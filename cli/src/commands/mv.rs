@@ -1,10 +1,10 @@
 //! `dfs mv`: renames and moves files and directories.
 
 use crate::context::Context;
-use crate::each::Each;
+use crate::each::{Each, Written};
 use crate::error::{About, CliError};
 use crate::file_access::{Last, Remote, base_name, join};
-use crate::typed_path::{Needs, is_relative};
+use crate::typed_path::Needs;
 use crate::{Result, format, json};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -24,25 +24,16 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let target = args.target.into_vec();
     context
         .with_remote(async |remote| {
-            remote.refuse_ambiguous(&args.sources).await?;
-
-            // A relative source that has only one meaning also settles that of the target.
-            let sources = || args.sources.iter().map(|source| source.as_encoded_bytes());
-            if !args.no_clobber && !sources().all(is_relative) {
-                let names: Vec<_> = sources().filter_map(base_name).collect();
-                remote.refuse_ambiguous_target(&target, &names).await?;
-            }
-
-            // The source decides how the other paths are read.
-            let first = args.sources[0].as_encoded_bytes();
-            remote.absolute(first, Needs::to_remove(first)).await?;
+            remote.check_paths(&args.sources, Needs::Entry, Last::Remove).await?;
 
             let directory = remote.is_target_dir(args.sources.len(), &target).await?;
             let mut each = Each::new();
             let mut moved = 0;
+            let mut written = Written::default();
             for source in args.sources {
                 let source = source.into_vec();
-                let result = move_path(remote, &source, &target, directory, args.no_clobber).await;
+                let result =
+                    move_path(remote, &source, &target, directory, args.no_clobber, &mut written).await;
                 moved += u64::from(each.record(result)?.is_some());
             }
 
@@ -58,9 +49,10 @@ async fn move_path(
     target: &[u8],
     directory: bool,
     no_clobber: bool,
+    written: &mut Written,
 ) -> Result {
     let from = remote.walk(source, Last::Remove).await?;
-    from.existing()?;
+    let moved = from.existing()?;
     let Some(name) = base_name(source) else {
         return Err(CliError::failed(from.shown(), "cannot be moved"));
     };
@@ -74,6 +66,16 @@ async fn move_path(
     }
 
     let to = remote.walk(&to[..end], Last::Keep).await?;
+    if let Some(old) = to.attr {
+        // A rename would leave both names of one inode, or put a symlink in place of what it leads to.
+        let referent = remote.existing(source, Last::Follow).await.ok().map(|(_, attr)| attr.ino);
+        if old.ino == moved.ino || Some(old.ino) == referent {
+            let subject = format!("{} to {}", from.shown(), to.shown());
+            return Err(CliError::failed(subject, "they are the same file"));
+        }
+    }
+
+    written.claim(source, &to.path)?;
     remote
         .client
         .rename(&remote.cred, from.parent, &from.name, to.parent, &to.name, no_clobber, false)

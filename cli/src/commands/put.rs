@@ -1,7 +1,7 @@
 //! `dfs put`: uploads files and trees.
 
 use crate::context::Context;
-use crate::each::Each;
+use crate::each::{Each, Written};
 use crate::error::{About, CliError};
 use crate::file_access::{Remote, base_name};
 use crate::transfer::Progress;
@@ -58,11 +58,6 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let total = if pipe { None } else { Some(sources.iter().map(|source| size_of(source)).sum()) };
     context
         .with_remote(async |remote| {
-            if !args.no_clobber {
-                let names: Vec<_> = sources.iter().filter_map(|source| name_of(source).ok()).collect();
-                remote.refuse_ambiguous_target(args.target.as_bytes(), &names).await?;
-            }
-
             let progress = Progress::new(context.output, total).about("catching signals")?;
             let result = put_all(remote, options, &progress, &sources, &args.target.into_vec()).await;
             progress.bar.finish_and_clear();
@@ -97,16 +92,18 @@ async fn put_all(
     }
 
     let mut each = Each::new();
+    let mut written = Written::default();
     for source in sources {
-        progress.bar.set_message(format::name(source.as_os_str().as_bytes()));
-        let result = match name_of(source) {
-            Ok(name) => match remote.destination(target, &name).await {
-                Ok(place) => upload.path(source, place.into()).await.map_err(Into::into),
-                Err(error) => Err(error),
-            },
-            Err(error) => Err(error),
+        let typed = source.as_os_str().as_bytes();
+        progress.bar.set_message(format::name(typed));
+        let put = async {
+            let place = remote.destination(target, &name_of(source)?).await?;
+            if !source.is_dir() && !options.keep_existing {
+                written.claim(typed, &place.path)?;
+            }
+            Ok(upload.path(source, place.into()).await?)
         };
-        each.record(result)?;
+        each.record(put.await)?;
     }
 
     each.finish()

@@ -74,9 +74,6 @@ fn parse_history(text: &str) -> Result<SetAllowance, SizeError> {
 pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result {
     let (Command::Set { dir, owner, .. } | Command::Ls { dir, owner } | Command::Rm { dir, owner }) =
         &command;
-    if !matches!(command, Command::Ls { .. }) {
-        remote.refuse_ambiguous(&[dir]).await?;
-    }
 
     let dir = dir.as_bytes();
     let (place, attr) = remote.existing(dir, Last::Follow).await?;

@@ -24,10 +24,16 @@ pub struct Args {
     force: bool,
 }
 
+impl Args {
+    fn needs(&self) -> Needs {
+        if self.force { Needs::Nothing } else { Needs::Entry }
+    }
+}
+
 pub async fn run(context: &Context, args: Args) -> Result {
     context
         .with_remote(async |remote| {
-            remote.refuse_ambiguous(&args.paths).await?;
+            remote.check_paths(&args.paths, args.needs(), Last::Remove).await?;
 
             let mut each = Each::new();
             let mut removed = 0;
@@ -48,8 +54,7 @@ async fn remove_path(
     args: &Args,
     removed: &mut u64,
 ) -> Result {
-    let absolute =
-        remote.absolute(path, if args.force { Needs::Nothing } else { Needs::to_remove(path) }).await?;
+    let absolute = remote.absolute_as(path, args.needs(), Last::Remove).await?;
     if base_name(path).and(base_name(&absolute)).is_none() || ends_with_dot(path) {
         return Err(CliError::failed(
             format::name(path),

@@ -81,20 +81,6 @@ pub struct Args {
     paths: Vec<OsString>,
 }
 
-impl Args {
-    /// False if the only action is `--wait`.
-    fn changes_policy(&self) -> bool {
-        self.replicas.is_some()
-            || self.min_replicas.is_some()
-            || self.chunk_size.is_some()
-            || self.versions.is_some()
-            || self.trash.is_some()
-            || self.audit_opens.is_some()
-            || self.erasure.is_some()
-            || self.tier.is_some()
-    }
-}
-
 fn parse_replicas(text: &str) -> Result<u32, String> {
     match text.parse() {
         _ if text == "default" => Ok(0),
@@ -128,10 +114,6 @@ fn parse_trash(text: &str) -> Result<SetTrash, &'static str> {
 pub async fn run(context: &Context, args: Args) -> Result {
     context
         .with_remote(async |remote| {
-            if args.changes_policy() {
-                remote.refuse_ambiguous(&args.paths).await?;
-            }
-
             let mut each = Each::new();
             let mut count = 0_u64;
             let policy = policy(remote, &args).await?;

@@ -109,20 +109,6 @@ impl ScheduleArgs {
     }
 }
 
-impl Command {
-    /// The directory, if the command does something to it that cannot be undone.
-    fn dir_at_risk(&self) -> Option<&OsString> {
-        match self {
-            Self::Create { snapshot, lock_until: Some(_) }
-            | Self::Rm(snapshot)
-            | Self::Restore { snapshot, to: None, .. }
-            | Self::Lock { snapshot, .. } => Some(&snapshot.dir),
-            Self::Schedule(args) => args.is_change().then_some(&args.dir),
-            Self::Create { .. } | Self::Restore { .. } | Self::Ls { .. } | Self::Diff { .. } => None,
-        }
-    }
-}
-
 /// When a lock ends.
 #[derive(Clone, Copy, Debug)]
 pub struct LockEnd {
@@ -192,8 +178,6 @@ fn future_time(text: &str) -> Result<LockEnd, &'static str> {
 }
 
 pub async fn run(context: &Context, remote: &Remote, mut command: Command) -> Result {
-    remote.refuse_ambiguous(command.dir_at_risk().as_slice()).await?;
-
     let mut lock_note = String::new();
     if let Command::Create { lock_until: Some(end), .. } | Command::Lock { until: end, .. } = &mut command {
         end.check_clock(remote.client.master().now())?;

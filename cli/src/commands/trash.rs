@@ -3,7 +3,7 @@
 use super::undo;
 use crate::context::Context;
 use crate::error::{About, CliError};
-use crate::file_access::{Remote, components, join};
+use crate::file_access::{Last, Remote, components, join};
 use crate::output::table;
 use crate::typed_path::Needs;
 use crate::{Result, format, json};
@@ -52,7 +52,7 @@ pub enum Command {
     },
     /// Delete for good all that `ls` shows
     Empty {
-        /// Default: /, unless that would delete entries outside the directory of `dfs cd`
+        /// Default: /, unless that would delete entries outside the directory of `dfs pwd`
         path: Option<OsString>,
     },
 }
@@ -77,22 +77,12 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
     let shown = format::name(path.as_bytes());
     let typed = path.as_bytes();
 
+    // An absolute path also has a meaning in the cluster if only the trash has something there.
     let mut path = trash_path(typed)?;
-    if !typed.starts_with(b"/") {
-        path = trash_path(&join(&remote.current_dir.get()?, typed))?;
-    }
-
-    // A path also has a meaning in the cluster if only the trash has something there.
-    let is_literal = path.is_empty() || !history.list_trash(&path).read(1).await.about(&shown)?.is_empty();
-    if !typed.starts_with(b"/") {
-        let needs = if is_literal || matches!(command, Command::Empty { .. }) {
-            Needs::Nothing
-        } else {
-            Needs::FormerEntry
-        };
-        path = trash_path(&remote.absolute(typed, needs).await?)?;
-    } else if !is_literal {
-        path = trash_path(&remote.absolute(typed, Needs::FormerEntry).await?)?;
+    let is_literal = typed.starts_with(b"/")
+        && (path.is_empty() || !history.list_trash(&path).read(1).await.about(&shown)?.is_empty());
+    if !is_literal {
+        path = trash_path(&remote.absolute_as(typed, Needs::FormerEntry, Last::Keep).await?)?;
     }
 
     match command {
@@ -114,7 +104,7 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
             undo::report(context, outcome.about(shown)?)
         }
         Command::Empty { path: given } => {
-            let within = if given.is_none() { remote.current_dir.get()? } else { Vec::new() };
+            let within = if given.is_none() { remote.working_dir().await? } else { Vec::new() };
             empty(context, history, &path, &within, &shown).await
         }
     }
@@ -185,7 +175,7 @@ async fn visit(
     }
 }
 
-/// Without a path, the user may mean the directory of `dfs cd`, as with `dfs ls`.
+/// Without a path, the user may mean the working directory, as with `dfs ls`.
 fn refuse_entries_outside(current: &[u8], entries: &[TrashEntry]) -> Result {
     let names = Vec::from(components(current));
     if entries.iter().all(|entry| Vec::from(components(&entry.path)).starts_with(&names)) {

@@ -46,7 +46,7 @@ struct Walk<'a> {
 pub async fn run(context: &Context, args: Args) -> Result {
     context
         .with_remote(async |remote| {
-            let path = &remote.current_dir.unless_given(args.path.as_slice())?.concat()[..];
+            let path = &remote.paths_or_working_dir(args.path.as_slice()).await?.concat()[..];
             let (_, attr) = remote.existing(path, Last::Follow).await?;
             let mut walk = Walk { context, remote, args: &args, directories: 0, files: 0, failed: false };
             if !context.output.json {

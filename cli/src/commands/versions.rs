@@ -38,9 +38,6 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
     let (Command::Ls { file }
     | Command::Cat(Choice { file, .. })
     | Command::Restore { choice: Choice { file, .. }, .. }) = &command;
-    if matches!(command, Command::Restore { .. }) {
-        remote.refuse_ambiguous(&[file]).await?;
-    }
 
     let path = file.as_bytes();
     let (place, file) = remote.existing(path, Last::Follow).await?;

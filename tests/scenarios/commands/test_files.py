@@ -139,13 +139,6 @@ def test_paths_on_a_mount_are_translated(cluster, top, dfs):
     assert (top / "made/below").is_dir()
     assert not (top / top.parts[1]).exists()
     cluster.refused(1, "refusing", "rm", "-rf", str(top))
-    # What works without a mount does the same in one.
-    assert "warning" in cluster.dfs("rm", "-f", "small", **inside).stderr
-    assert (top / "source/sub/small").exists()
-    assert cluster.dfs("chmod", "-R", "0", ".", check=False, **inside).returncode == 2
-    assert cluster.dfs("rm", "small", check=False, **inside).returncode == 1
-    assert (top / "source/sub/small").exists()
-    assert cluster.dfs("trash", "empty", ".", check=False, **inside).returncode == 2
 
     (top / "leaves").symlink_to("../source")
     cluster.refused(1, "No such file", "rm", f"{top}/leaves/large")
@@ -161,57 +154,6 @@ def test_paths_on_a_mounted_subdirectory_are_translated(cluster, top, dfs):
     dfs("mv", f"{top}/source/sub/small", top)
     assert (top / "small").exists()
     cluster.stop("part")
-
-
-def test_nothing_is_destroyed_through_an_ambiguous_path(cluster, top, dfs):
-    inside = {"cwd": top / "source"}
-    for name in ("both", "source/both", "outer"):
-        (top / name).write_text(name)
-    local = cluster.home / "outer"
-    local.write_text("new")
-    dfs("snapshot", "create", "/", "kept")
-
-    for command in (
-        "rm -r outer both",
-        "rm -f both",
-        "get both",
-        "mv both moved",
-        "mv /both outer",
-        "mv /source/both .",
-        f"put {local} .",
-        f"put {local} both",
-        f"append {local} outer",
-        "set --versions 0 .",
-        "set --trash off --wait .",
-        "snapshot restore . kept",
-        "snapshot rm . kept",
-        "snapshot lock . kept --until 1h",
-        "snapshot create . locked --lock-until 1h",
-        "snapshot schedule . --daily 1",
-        "versions restore both",
-        "quota set . --files 1",
-        "quota rm .",
-    ):
-        cluster.refused(2, "is ambiguous", *command.split(), **inside)
-    assert [(top / name).read_text() for name in ("both", "outer")] == ["both", "outer"]
-
-    # These destroy nothing, or have one meaning.
-    for command in (
-        "snapshot ls .",
-        "snapshot schedule .",
-        "set --wait both",
-        f"put -n {local} .",
-        f"put {local} new",
-        "set --versions 2 ../both",
-        "set --versions 2 empty",
-        "mv new outer",
-        "rm outer",
-    ):
-        dfs(*command.split(), **inside)
-
-    dfs("rm", "both", env=cluster.environment | {"DFS_CWD": "/"}, **inside)
-    assert os.listdir(top) == ["source"]
-    assert (top / "source/both").exists()
 
 
 def test_trash_empty_needs_a_path_to_reach_beyond_the_directory_of_cd(cluster, dfs):

@@ -52,7 +52,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
     context
         .with_remote(async |remote| {
             let listing = Lister { context, remote, args: &args, owner_names: OwnerNames::load() };
-            let paths = remote.current_dir.unless_given(&args.paths)?;
+            let paths = remote.paths_or_working_dir(&args.paths).await?;
             let has_headings = args.recursive || paths.len() > 1;
             let mut each = Each::new();
             let mut values = Vec::new();

@@ -46,7 +46,7 @@ pub async fn connect_target(context: &Context) -> Result<Remote> {
             "only root, or the owner of the cluster's /, may use mirrors".to_owned(),
         ));
     }
-    Ok(Remote { cred: Cred::default(), refuses_ambiguity: true, ..remote })
+    Ok(Remote { cred: Cred::default(), ..remote })
 }
 
 /// The mirror's library makes its work durable itself, so the session just ends.

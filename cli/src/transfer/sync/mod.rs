@@ -6,6 +6,7 @@ mod engine;
 mod exclude;
 mod operands;
 mod options;
+mod overlap;
 mod report;
 mod spill_map;
 mod temporary;
@@ -17,26 +18,18 @@ pub use options::Flags;
 use crate::Result;
 use crate::context::Context;
 use crate::error::CliError;
-use crate::file_access::Remote;
+use crate::file_access::{Last, Remote};
 use crate::typed_path::Needs;
 use dfs_client::ClientConfig;
-use operands::{as_path, refuse_merging, refuse_overlap};
+use operands::refuse_merging;
 use report::Report;
 use std::rc::Rc;
 use tree::{Cluster, Local};
 
 pub async fn put(context: &Context, request: Request) -> Result {
     in_session(context, request, async |remote, mut request, report| {
-        if !request.options.keeps_existing {
-            let name = |source: &Operand| source.name.clone().unwrap_or_default();
-            let names: Vec<_> = request.sources.iter().map(name).collect();
-            remote.refuse_ambiguous_target(&request.target.path, &names).await?;
-        }
-
         request.target.path = remote.absolute(&request.target.path, Needs::Parent).await?;
-        for source in &request.sources {
-            refuse_overlap(remote, &source.path, &source.place_in(&request.target.path)).await?;
-        }
+        overlap::refuse_in_put(remote, &request).await?;
         engine::run(Local::new(remote.cred.clone())?, Cluster::new(remote), request, report).await
     })
     .await
@@ -44,15 +37,11 @@ pub async fn put(context: &Context, request: Request) -> Result {
 
 pub async fn get(context: &Context, request: Request) -> Result {
     in_session(context, request, async |remote, mut request, report| {
-        if !request.options.keeps_existing && as_path(&request.target.path).exists() {
-            let paths: Vec<_> = request.sources.iter().map(|source| as_path(&source.path)).collect();
-            remote.refuse_ambiguous(&paths).await?;
-        }
-
         for source in &mut request.sources {
-            source.path = remote.absolute(&source.path, Needs::Entry).await?;
-            refuse_overlap(remote, &source.place_in(&request.target.path), &source.path).await?;
+            let last = if source.is_followed(&request.options) { Last::Follow } else { Last::Keep };
+            source.path = remote.absolute_as(&source.path, Needs::Entry, last).await?;
         }
+        overlap::refuse_in_get(remote, &request).await?;
         engine::run(Cluster::new(remote), Local::new(remote.cred.clone())?, request, report).await
     })
     .await

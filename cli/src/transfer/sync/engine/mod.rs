@@ -17,3 +17,4 @@ mod state;
 mod survey;
 
 pub use roots::run;
+pub use state::below;

@@ -67,7 +67,7 @@ async fn find_root<S: Tree>(
     detail: Detail,
 ) -> Result<Item<S>> {
     let origin = format::name(&operand.path);
-    let follow = operand.name.is_none() || !options.archive;
+    let follow = operand.is_followed(options);
     let inode = find(source, &operand.path, follow, detail).await?.ok_or_else(|| missing(&operand.path))?;
 
     if inode.is_dir() && !options.recursive {

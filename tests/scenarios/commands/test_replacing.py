@@ -1,0 +1,171 @@
+"""What a copy may replace, and who may read the result."""
+
+import os
+import stat
+
+import pytest
+
+from harness.basics import UNPRIVILEGED, detach, run
+from harness.local import LocalCluster
+
+from .transfers import TIMES, give_to_user, mode_of, names_in, write
+
+pytestmark = pytest.mark.needs("setfacl")
+
+ACL = "system.posix_acl_access"
+IN_PAYROLL = UNPRIVILEGED | {"extra_groups": [2000]}
+both_engines = pytest.mark.parametrize("flags", [[], ["--update"]])
+
+
+def access_of(path):
+    found = path.stat()
+    acl = os.getxattr(path, ACL) if ACL in os.listxattr(path) else None
+    return found.st_uid, found.st_gid, stat.S_IMODE(found.st_mode), acl
+
+
+@both_engines
+def test_a_replaced_file_keeps_its_group_and_its_acl(transfer, flags):
+    names = ["group", "acl", "plain"]
+    write(transfer.target, *names, data=b"old")
+    write(transfer.source, *names)
+    give_to_user(transfer.target)
+    run("chmod", "640", *names, cwd=transfer.target)
+    os.chown(transfer.target / "group", 1000, 2000)
+    run("setfacl", "-m", "u:7:rw,g::-", transfer.target / "acl")
+    run("setfacl", "-m", "d:u:8:rwx", transfer.target)
+    before = [access_of(transfer.target / name) for name in names]
+
+    transfer(*flags, sources=names, **IN_PAYROLL)
+
+    assert [access_of(transfer.target / name) for name in names] == before
+    assert [(transfer.target / name).read_text() for name in names] == names
+
+
+@both_engines
+def test_a_file_whose_group_cannot_be_kept_is_not_replaced(transfer, flags):
+    write(transfer.target, "closed", "public", data=b"old")
+    write(transfer.source, "closed", "public")
+    run("chown", "-R", "1000:2000", transfer.target)
+    (transfer.target / "closed").chmod(0o640)
+
+    done = transfer.attempt(*flags, sources=["closed", "public"], **UNPRIVILEGED)
+
+    assert (done.returncode, "group 2000" in done.stderr) == (1, True), done.stderr
+    assert [(transfer.target / name).read_text() for name in names_in(transfer.target)] == ["old", "public"]
+
+
+def test_a_plain_copy_keeps_a_directory_private_and_a_symlinks_time(transfer):
+    write(transfer.source, "dir/file")
+    (transfer.source / "dir").chmod(0o700)
+    (transfer.source / "dir/link").symlink_to("file")
+    time = next(TIMES)
+    os.utime(transfer.source / "dir/link", ns=(time, time), follow_symlinks=False)
+
+    transfer("-r", sources=["dir"], target="plain")
+    transfer("-rp", sources=["dir"], target="kept")
+
+    assert (mode_of(transfer.target / "plain"), (transfer.target / "kept/link").lstat().st_mtime_ns) == (0o700, time)
+
+
+def test_one_source_does_not_replace_another(transfer):
+    write(transfer.source, "a/file", "b/file")
+    assert transfer.attempt(sources=["a/file", "b/file"]).returncode == 1
+    assert (transfer.target / "file").read_text() == "a/file"
+
+
+def test_the_mode_binds_the_owner(cluster, top):
+    write(top, "own/closed")
+    (cluster.home / "out").mkdir()
+    give_to_user(top / "own", cluster.home / "out")
+    (top / "own/closed").chmod(0)
+
+    for command in (
+        ["cat", "/own/closed"],
+        ["get", "/own/closed", cluster.home / "out"],
+        ["get", "--update", "/own/closed", cluster.home / "out"],
+        ["append", "/etc/passwd", "/own/closed"],
+    ):
+        cluster.refused(1, "Permission denied", "-q", *command, **UNPRIVILEGED)
+
+
+def test_cp_archive_fails_without_the_owners(cluster, top):
+    (top / "own").mkdir()
+    give_to_user(top / "own")
+    cluster.refused(1, "owners are not kept", "-q", "cp", "-a", "/source", "/own/all", **UNPRIVILEGED)
+    cluster.dfs("cp", "-rp", "/source", "/own/some", **UNPRIVILEGED)
+
+
+def test_mv_and_cp_do_not_destroy_their_sources(cluster, top):
+    write(top, "a/file", "b/file", "n/n/file", "n/n/n/file")
+    os.link(top / "a/file", top / "hard")
+
+    cluster.refused(1, "same file", "-q", "mv", "/source/link", "/source/large")
+    cluster.refused(1, "same file", "-q", "mv", "/hard", "/a/file")
+    cluster.refused(1, "just made", "-q", "mv", "/a/file", "/b/file", "/source")
+    cluster.refused(1, "overwrite its source", "-q", "cp", "-r", "/n/n", "/")
+
+    assert [(top / name).read_text() for name in ("source/file", "b/file", "n/n/file")] == [
+        "a/file",
+        "b/file",
+        "n/n/file",
+    ]
+
+
+def test_an_overlap_is_found_by_any_path(cluster, top):
+    write(top, "releases/5/new/file", "releases/5/x/keep/file", "other/x/file")
+    (top / "current").symlink_to("releases/5")
+    (top / "alias").symlink_to("releases/5/new/file")
+    part = cluster.mount("part", options="subdir=/releases/5/new")
+    outer = cluster.home / "outer"
+    (outer / "bound").mkdir(parents=True)
+    run("mount", "--bind", top / "releases/5/new", outer / "bound")
+    (cluster.home / "link").symlink_to(part)
+    before = names_in(top)
+
+    for command in (
+        f"put {top}/releases/5/new/ /current/",
+        f"get /current/new/ {top}/releases/5/",
+        f"put {part}/ /current",
+        f"put {cluster.home}/link/ /current",
+        f"put {outer}/ /current",
+        f"get /current/new/ {outer}",
+        f"get /current/ {part}/missing",
+        f"put {top}/releases/5/x/keep {top}/other/x /current",
+        f"put {top}/alias /current/new/file",
+        f"get /alias {part}/file",
+    ):
+        cluster.refused(2, "overlaps", *command.split(), "--archive", "--delete")
+
+    for command in (
+        f"put -r {top}/releases /current",
+        f"get -r /current {part}",
+        f"put {part}/file /alias",
+        f"get /alias {part}/file",
+        f"append {part}/file /alias",
+    ):
+        cluster.refused(1, "overlap", "-q", *command.split())
+    assert names_in(top) == before
+
+    cluster.dfs("put", "-a", "--exclude=/bound", f"{outer}/", "/current")
+    cluster.dfs("put", "-a", "--delete", f"{part}/", "/other")
+    assert names_in(top / "other") == ["file"]
+    detach(outer / "bound")
+
+
+def test_an_overlap_is_found_across_the_roots_of_identities(sandbox):
+    cluster = LocalCluster(sandbox)
+    cluster.up("--chunkds", "1")
+    write(cluster.top, "home/ann/file", "apart/file")
+    credential = sandbox.work / "ann.credential"
+    cluster.dfs("access", "create", "ann", "--path", "/home/ann", "--out", credential)
+    confined = cluster.mount("ann", f"credential={credential}")
+    mirror = ("--archive", "--delete")
+    as_ann = ("--credential", credential)
+
+    cluster.refused(2, "overlaps", "put", *mirror, f"{confined}/", "/home")
+    cluster.refused(2, "overlaps", *as_ann, "get", *mirror, "/", cluster.top / "home")
+    cluster.refused(2, "cannot find", "rm", "-rf", "apart", cwd=confined)
+
+    cluster.dfs("put", *mirror, f"{confined}/", "/apart")
+    cluster.dfs(*as_ann, "get", *mirror, "/", cluster.top / "apart")
+    assert (cluster.top / "apart/file").read_text() == "home/ann/file"
