@@ -17,7 +17,6 @@ use crate::plan::names;
 use crate::site::{ROOT, Site, unless};
 use bytes::Bytes;
 use dfs_client::{DirectoryTurns, OpenFile, OpenFlags};
-use dfs_proto::limits::LINK_MAX;
 use dfs_proto::v1::snapshot_change::Action;
 use dfs_proto::v1::{Attr, Create, ErrorCode, Kind, SetAttr, SnapshotChange};
 use dfs_proto::{FsError, FsResult, InodeNo};
@@ -318,14 +317,14 @@ impl<'a> Applier<'a> {
             return self.create(dir, name, creation(change)).await;
         }
 
-        // A file with the most names has no room for its staged one, which therefore becomes its last.
-        let has_most_names = names >= LINK_MAX;
-        if has_most_names && let Some(present) = self.child(dir, name).await? {
+        // The staged name becomes the last one: one more could pass a quota, or the limit on hard links. A
+        // repeated step therefore finds the file by its own name.
+        if let Some(present) = self.child(dir, name).await? {
             return Ok((present, None));
         }
 
         let (ino, file) = self.create_staged(change).await?;
-        if has_most_names && self.target.client.getattr(ino).await?.nlink >= LINK_MAX {
+        if self.target.client.getattr(ino).await?.nlink >= names {
             let (staging, staged) = self.staged(change).await?;
             self.target.client.rename(&ROOT, staging, &staged, dir, name, true, false).await?;
             return Ok((ino, file));

@@ -2,10 +2,9 @@
 
 import os
 
-from .pair import tree
+from .pair import MIB, noise, tree
 
 DEPTH_MAX = 1024
-LINK_MAX = 65_000
 # The levels of directories that fit below the target.
 ROOM = 2
 
@@ -57,12 +56,11 @@ def test_a_tree_that_is_too_deep_stops_nothing_else(pair):
     assert tree(copy) == tree(top)
 
 
-def test_a_file_may_have_the_most_names(pair):
-    first = pair.original / "0"
-    first.write_text("data")
-    for number in range(1, LINK_MAX):
-        os.link(first, pair.original / str(number))
+def test_a_file_never_has_more_names_than_its_source(pair):
+    """A quota counts each name, and so stands in for the limit of 65,000."""
+    pair.mirror()
+    pair.target.dfs("quota", "set", pair.path, "--bytes", "2560KiB")
+    (pair.original / "one").write_bytes(noise(MIB))
+    os.link(pair.original / "one", pair.original / "two")
 
-    pair.passes()
-
-    assert ((pair.copy / "0").stat().st_nlink, (pair.copy / "0").read_text()) == (LINK_MAX, "data")
+    pair.mirror()
