@@ -126,7 +126,7 @@ def test_a_confined_identity_cannot_leave_its_directory(cluster):
 
     # In this mount, "." is the root for the tenant, but not for the admin.
     for command in (["set", "--versions", "0", "."], ["chmod", "755", "."]):
-        cluster.refused(2, "is ambiguous", *command, cwd=top)
+        cluster.refused(2, "cannot find", *command, cwd=top)
         cluster.dfs("--credential", cluster.home / "tenant", *command, cwd=top)
 
 

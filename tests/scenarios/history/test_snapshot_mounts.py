@@ -85,15 +85,15 @@ def test_backup_programs_read_only_what_has_changed(cluster):
     assert "no snapshot of this name" in missing.stderr
 
 
-def test_a_relative_path_that_misses_the_snapshot_gets_a_warning(cluster):
+def test_a_relative_path_in_a_snapshots_mount_is_refused(cluster):
     (cluster.top / "same").write_text("live")
     assert not cluster.dfs("cat", "same", cwd=cluster.top).stderr
 
     cluster.dfs("snapshot", "create", "/", "s")
     place = cluster.mount("backup", "snapshot=s")
     for shell in (place, place / "d"):
-        assert "warning: relative paths start at /" in cluster.dfs("cat", "same", cwd=shell).stderr
-        cluster.refused(2, "is ambiguous", "rm", "same", cwd=shell)
+        for command in ("cat", "rm"):
+            cluster.refused(2, "cannot find", command, "same", cwd=shell)
 
 
 def test_the_numbers_hold_after_a_restore_from_a_backup(sandbox):
