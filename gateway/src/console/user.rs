@@ -2,7 +2,9 @@
 
 use super::messages::Json;
 use super::session;
+use crate::Gateway;
 use crate::http::Failure;
+use crate::s3::store_retained;
 use crate::tenants::{Caller, Tenant};
 use axum::extract::FromRequestParts;
 use dfs_client::v1::Role;
@@ -18,7 +20,9 @@ use std::sync::Arc;
 const EXPECTED_HEADER: &str = "x-dfs-identity";
 
 /// Extracting it checks the session cookie.
+#[derive(Clone)]
 pub struct User {
+    gateway: Arc<Gateway>,
     pub tenant: Arc<Tenant>,
     pub fs: FileSystem,
 }
@@ -36,11 +40,21 @@ impl FromRequestParts<()> for User {
             return Err(Failure::new(StatusCode::PRECONDITION_FAILED, line));
         }
 
-        Ok(Self { fs: tenant.fs().await?.clone(), tenant })
+        Ok(Self { gateway: Arc::clone(&caller.gateway), fs: tenant.fs().await?.clone(), tenant })
     }
 }
 
 impl User {
+    /// Runs a change that stores files at these paths. In a bucket they get its default retention.
+    pub async fn store<T: Send + 'static>(
+        &self,
+        paths: Vec<Vec<u8>>,
+        change: impl Future<Output = Result<T, Failure>> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let gateway = Arc::clone(&self.gateway);
+        store_retained(gateway, Arc::clone(&self.tenant), paths, Box::pin(change), |_| true).await
+    }
+
     pub fn is_admin(&self) -> bool {
         self.tenant.delegation.identity.role() == Role::Admin
     }

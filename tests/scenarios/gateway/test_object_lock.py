@@ -135,6 +135,26 @@ def test_the_default_retention_covers_webdav(site):
     check_retained(bucket, ["put", "confined", "copied/deep/file", "moved/deep/file"])
 
 
+def test_the_default_retention_covers_the_console(site):
+    user = locker(site)
+    bucket = retaining_bucket(user)
+    outside = Bucket(user)
+    for key in ("copied/file", "moved/file", "renamed"):
+        outside.write(key)
+
+    source = f"/{outside.name}"
+    target = f"/{bucket.name}"
+    responses = [
+        user.api("PUT", "content", b"data", path=f"{target}/new/whole"),
+        user.api("PUT", "upload", b"data", path=f"{target}/resumable", size=4, fingerprint="one"),
+        user.api("POST", "copy-entries", path=source, name="copied", to=target),
+        user.api("POST", "move-entries", path=source, name="moved", to=target),
+        user.api("POST", "move", path=f"{source}/renamed", to=f"{target}/renamed"),
+    ]
+    assert [response.status for response in responses] == [200] * 5, [response.data for response in responses]
+    check_retained(bucket, ["new/whole", "resumable", "copied/file", "moved/file", "renamed"])
+
+
 def test_an_identity_that_cannot_lock_stores_nothing_under_a_default_retention(site, admin):
     bucket = retaining_bucket(locker(site))
     assert admin.dav("MKCOL", f"/{bucket.name}/inside").status == 201

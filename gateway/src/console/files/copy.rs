@@ -21,27 +21,34 @@ pub struct Copied {
 }
 
 pub async fn copy_entries(
-    User { fs, .. }: User,
+    user: User,
     Form(selection): Form<Selection>,
     Form(destination): Form<Destination>,
 ) -> Reply<Copied> {
-    let entries = selection.nodes(&fs).await?;
-    let dir = destination.open(&fs, &entries).await?;
+    let fs = &user.fs;
+    let entries = selection.nodes(fs).await?;
+    let dir = destination.open(fs, &entries).await?;
 
     let mut names = Vec::new();
     for entry in &entries {
-        names.push(choose_name(&fs, entry, &dir).await?);
+        names.push(choose_name(fs, entry, &dir).await?);
     }
     let skipped =
         check(&entries, &dir).await.map_err(|error| Failure::from(error).after("Nothing was copied."))?;
 
+    let paths = names.iter().map(|name| join(&dir.path, name)).collect();
+    user.store(paths, copy_all(entries, dir, names)).await?;
+    Ok(Json(Copied { skipped }))
+}
+
+async fn copy_all(entries: Vec<Node>, dir: Node, names: Vec<Vec<u8>>) -> Result<(), Failure> {
     for (whole, entry) in entries.iter().enumerate() {
         let mut part = 0;
         if let Err(error) = copy_tree(entry, &dir.inode, &names[whole], &mut part).await {
             return Err(Failure::from(error).after(progress("copied", &entries, whole, part)));
         }
     }
-    Ok(Json(Copied { skipped }))
+    Ok(())
 }
 
 /// A copy beside its source gets another name.

@@ -107,12 +107,15 @@ pub struct Uploaded {
 }
 
 pub async fn upload(
-    User { fs, .. }: User,
+    user: User,
     Form(request): Form<UploadRequest>,
     body: axum::body::Body,
 ) -> Reply<Uploaded> {
-    request.check(&fs).await?;
+    request.check(&user.fs).await?;
+    user.store(vec![request.path.clone()], receive(user.fs.clone(), request, body)).await
+}
 
+async fn receive(fs: FileSystem, request: UploadRequest, body: axum::body::Body) -> Reply<Uploaded> {
     // Missing folders would inherit what the draft inherits, so they can wait until it is complete.
     let dir = files::parent(&request.path);
     let mut draft = Draft::new(&nearest(&fs, dir).await?.inode).await?;

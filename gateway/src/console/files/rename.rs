@@ -2,11 +2,13 @@
 
 use super::check_new_path;
 use super::selection::{Destination, Selection, check_parents, check_unused, progress};
+use super::walk::Node;
 use crate::console::messages::{Form, Json, Reply};
 use crate::console::request::request;
 use crate::console::user::User;
 use crate::files::join;
 use crate::http::Failure;
+use dfs_client::FileSystem;
 
 request! {
     pub struct MoveRequest {
@@ -23,15 +25,18 @@ pub async fn rename(user: User, Form(request): Form<MoveRequest>) -> Reply {
     user.fs.stat(&request.path).await?;
     check_unused(&user.fs, &request.to).await?;
 
-    user.fs.rename_new(&request.path, &request.to).await?;
+    let fs = user.fs.clone();
+    let paths = vec![request.to.clone()];
+    user.store(paths, async move { Ok(fs.rename_new(&request.path, &request.to).await?) }).await?;
     Ok(Json(()))
 }
 
 pub async fn move_entries(
-    User { fs, .. }: User,
+    user: User,
     Form(selection): Form<Selection>,
     Form(destination): Form<Destination>,
 ) -> Reply {
+    let fs = user.fs.clone();
     let entries = selection.nodes(&fs).await?;
     let dir = destination.open(&fs, &entries).await?;
     let new_paths: Vec<_> = entries.iter().map(|entry| join(&dir.path, entry.name())).collect();
@@ -41,6 +46,10 @@ pub async fn move_entries(
         check_unused(&fs, path).await?;
     }
 
+    user.store(new_paths.clone(), move_all(fs, entries, new_paths)).await
+}
+
+async fn move_all(fs: FileSystem, entries: Vec<Node>, new_paths: Vec<Vec<u8>>) -> Reply {
     for (mut moved, entry) in entries.iter().enumerate() {
         let Err(error) = fs.rename_new(&entry.path, &new_paths[moved]).await else { continue };
 

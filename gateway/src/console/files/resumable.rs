@@ -180,7 +180,7 @@ pub async fn store(
     Form(piece): Form<PieceRequest>,
     body: Body,
 ) -> Reply<NextPiece> {
-    let upload = Upload::find(user, target, source).await?;
+    let upload = Upload::find(user.clone(), target, source).await?;
     let offset = piece.offset?.unwrap_or(0);
     if !offset.is_multiple_of(PIECE) || offset > upload.stored() || offset == upload.size {
         return Err(Failure::bad_request("The upload was discarded, or does not continue at this offset."));
@@ -197,13 +197,14 @@ pub async fn store(
     received?;
     synced?;
 
+    let next = NextPiece::at(end, upload.size);
     if end == upload.size {
-        upload.publish(&file).await?;
+        user.store(vec![upload.target.path.clone()], async move { upload.publish(&file).await }).await?;
     } else {
         // A release in the background would keep a version of the next piece.
         file.close().await?;
     }
-    Ok(Json(NextPiece::at(end, upload.size)))
+    Ok(Json(next))
 }
 
 async fn receive(file: &File, mut range: Range<u64>, body: Body) -> Result<(), Failure> {
