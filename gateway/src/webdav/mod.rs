@@ -118,12 +118,15 @@ async fn serve(caller: &Caller, mut request: Request) -> Result<Response, Failur
         "PUT" => {
             let tenant = Arc::clone(&share.tenant);
             let to = path.clone();
-            store(caller, tenant, &to, Box::pin(async move { share.put(fs_path(&path), request).await })).await
+            store(caller, tenant, &to, Box::pin(async move { share.put(fs_path(&path), request).await }))
+                .await
         }
         "COPY" | "MOVE" => {
             let to = transfer::parse_destination(request.headers(), &path)?;
-            let is_shallow = request.method() == "COPY" && text_header(request.headers(), "depth") == Some("0");
-            let stores_no_file = is_shallow && share.fs.inode(fs_path(&path)).await.is_ok_and(|top| top.is_dir());
+            let is_shallow =
+                request.method() == "COPY" && text_header(request.headers(), "depth") == Some("0");
+            let stores_no_file =
+                is_shallow && share.fs.inode(fs_path(&path)).await.is_ok_and(|top| top.is_dir());
 
             let tenant = Arc::clone(&share.tenant);
             let transfer = Box::pin(share.transfer(path, request.into_parts().0));

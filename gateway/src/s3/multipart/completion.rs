@@ -49,7 +49,7 @@ impl Store<'_> {
         };
 
         let mut headers = describe_stored(&object, id.as_deref());
-        headers.extend(self.expiration_header(&bucket, &input.key, &object));
+        headers.extend(self.expiration_header(&bucket, &input.key, &object).await);
         promise.give(headers.clone());
         if let Err(error) = self.staging(&bucket.dir).remove(&input.upload_id).await {
             tracing::warn!(%error, "the parts of a completed upload stay until they expire");

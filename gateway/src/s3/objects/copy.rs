@@ -163,7 +163,7 @@ impl Store<'_> {
 
         let mut headers = describe_stored(copy, stored.id.as_deref());
         headers.extend(source.version_header());
-        headers.extend(self.expiration_header(&bucket, &input.key, copy));
+        headers.extend(self.expiration_header(&bucket, &input.key, copy).await);
         Ok(S3Response::with_headers(output, headers))
     }
 }

@@ -216,7 +216,7 @@ impl Store<'_> {
 
         headers.extend(super::describe_stored(object, selected.id.as_deref()));
         if version.is_none() {
-            headers.extend(self.expiration_header(&bucket, key, object));
+            headers.extend(self.expiration_header(&bucket, key, object).await);
         }
         if bucket.has_object_lock() {
             headers.extend(self.slot(&bucket, key)?.lock_headers(&selected).await?);

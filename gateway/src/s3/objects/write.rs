@@ -144,7 +144,7 @@ impl Store<'_> {
 
         let mut headers = super::describe_stored(&stored.object, stored.id.as_deref());
         headers.extend(payload::confirmation(stored.object.checksum()));
-        headers.extend(self.expiration_header(&bucket, &input.key, &stored.object));
+        headers.extend(self.expiration_header(&bucket, &input.key, &stored.object).await);
         let output = dto::PutObjectOutput { e_tag: Some(stored.object.etag()), ..Default::default() };
         Ok(S3Response::with_headers(output, headers))
     }
