@@ -62,6 +62,9 @@ struct Process {
 
 impl Process {
     fn start(staged: &Staged, order: Order, lock: File) -> io::Result<Self> {
+        // Release 0.3.0 has staged its volumes without the mark.
+        staged.mark_copy()?;
+
         let mut child =
             staged.command(&order).args(["--foreground", "--adopt"]).stderr(Stdio::piped()).spawn()?;
         tokio::spawn(forward_log(child.stderr.take().expect("piped"), staged.clone(), order.clone()));

@@ -82,8 +82,13 @@ impl Staged {
     pub fn create(&self, order: &Order, credential: &[u8]) -> io::Result<()> {
         make_private_dir(&self.0)?;
         self.write("credential", credential)?;
-        fs::write(copy_marker(&self.credential()), b"")?;
+        self.mark_copy()?;
         self.write(ORDER, &serde_json::to_vec(order)?)
+    }
+
+    /// Keeps the volume's original credential renewable after a mount has renewed this copy.
+    pub fn mark_copy(&self) -> io::Result<()> {
+        fs::write(copy_marker(&self.credential()), b"")
     }
 
     pub fn withdraw(&self) -> io::Result<()> {

@@ -57,7 +57,10 @@ pub fn diagnose(overview: &OverviewReply) -> Vec<Problem> {
         found.push(degraded(Concern::Backups, "no recent backup"));
     }
     if overview.is_encryption_pending {
-        found.push(degraded(Concern::KeyFiles, "not encrypted yet: a master is down or lacks the wrapping key"));
+        found.push(degraded(
+            Concern::KeyFiles,
+            "not encrypted yet: a master is down or lacks the wrapping key",
+        ));
     }
     // Its counts of lost and damaged chunks are too low until then.
     if overview.concerns().any(|concern| concern == Concern::IncompleteScan) {

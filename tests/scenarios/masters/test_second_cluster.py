@@ -45,7 +45,7 @@ def test_the_master_of_init_founds_once_and_then_waits_for_a_restore_or_a_leader
 
     cluster.stop("master-1")
     os.chown(data, NOBODY, NOBODY)
-    assert "revoked since are valid again" in run(*restore(cluster, "master-1")).stdout
+    assert "revoked since may be valid again" in run(*restore(cluster, "master-1")).stdout
     assert {path.stat().st_uid for path in data.rglob("*")} == {NOBODY}
     cluster.up()
     cluster.start(cluster.join("master"), cluster.join("master"))

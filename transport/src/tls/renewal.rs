@@ -194,6 +194,8 @@ impl Renewer {
         if self.has_expired() {
             self.adopt_file().await?;
         }
+
+        let presented_expires_ms = self.tls.credential().subject.expires_ms;
         if let Some(issued) = self.ask_leader().await?.certificates {
             self.tls.replace(Credential::new(issued, self.tls.credential().key)?)?;
             self.tls.is_stored.store(false, Ordering::Relaxed);
@@ -202,7 +204,8 @@ impl Renewer {
             return Ok(false);
         }
 
-        self.replaced_expires_ms = self.store().await?;
+        // Another process may have renewed the same expired file just before.
+        self.replaced_expires_ms = self.store().await?.min(presented_expires_ms);
         self.tls.is_stored.store(true, Ordering::Relaxed);
         // The leader records what the file has.
         self.ask_leader().await.map(|_| true)

@@ -57,12 +57,13 @@ impl AccessControl {
         let path = self.master.settings.data.join(REVOCATIONS_FILE);
         let file = match self.master.env.blocking(move || disk.read(&path)).await {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            file => file?,
+            file => file,
         };
 
         // The daemons still have the lists, so a damaged file must not stop the cluster.
-        let collected = SignedRevocations::decode(&file[..]).unwrap_or_else(|error| {
-            tracing::error!(%error, "the file {REVOCATIONS_FILE} is damaged");
+        let decoded = file.and_then(|file| SignedRevocations::decode(&file[..]).map_err(io::Error::other));
+        let collected = decoded.unwrap_or_else(|error| {
+            tracing::error!(%error, "cannot read the file {REVOCATIONS_FILE}");
             SignedRevocations::default()
         });
 

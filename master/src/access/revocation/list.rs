@@ -144,12 +144,8 @@ impl List {
         })
     }
 
-    /// An empty list has no bytes, like a missing file.
+    /// An empty list is signed too: it tells a restore that nothing was revoked.
     pub fn sign(&self, key: &ClusterKey, history: &str, seed: &[u8]) -> Bytes {
-        if *self == Self::default() {
-            return Bytes::new();
-        }
-
         let list = RevocationList {
             identities: self.identities.values().cloned().collect(),
             keys: self.keys.values().cloned().collect(),

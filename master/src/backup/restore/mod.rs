@@ -89,11 +89,11 @@ impl Prepared {
 
         let listed = self.summary.daemons.iter().map(|daemon| daemon.address.clone());
         self.revocations = revocation::store::collect(env, &listed.chain(others.clone()).collect()).await;
-        if self.revocations.is_some() {
+        if self.revocations.as_ref().is_some_and(|found| !found.lists.is_empty()) {
             return "";
         }
-        "no chunk daemon has answered, so identities that were revoked since are valid again \
-         until one attaches: check `dfs access ls`; "
+        "no chunk daemon has answered with a revocation list, so identities that were revoked since may be \
+         valid again: check `dfs access ls`; "
     }
 }
 

@@ -223,7 +223,7 @@ async fn examine(job: &mut IntrusionDetection) -> LeaderResult {
         if identities.is_none() {
             identities = Some(access::identities(&*kv)?);
         }
-        let mut active = identities.iter().flatten().filter(|row| row.revoked_ms == 0);
+        let mut active = identities.iter().flatten().filter(|row| row.is_active(monitor.now_ms()));
         io::Result::Ok(active.any(|row| row.name == name && row.role() == v1::Role::Admin))
     };
 
