@@ -79,8 +79,9 @@ metrics:
 # A dfs cluster in this release.
 cluster:
   enabled: false
-  # The default replication factor, and encryption at rest. Both are read only when the cluster is created.
+  # The default replication factor. It is read only when the cluster is created.
   replicas: 3
+  # Encryption at rest. It cannot be turned off again.
   encrypt: false
   # The DNS domain of Kubernetes.
   domain: cluster.local

@@ -39,6 +39,7 @@ def write(cluster):
             record[name] = post("share", path="/data/0-bytes", expires="30d", password="right")
         post("withdraw-link", id=record["withdrawn"]["id"])
         post("create-mount-credential", label="laptop")
+        post("sign-out")
     cluster.dfs("put", "-", RECORD, input=json.dumps(record))
 
 
