@@ -268,6 +268,10 @@ def open_directories(fixture):
     for name in [first, *others]:
         make_leader(cluster, name)
         verify(cluster, tree)
+
+    # The sessions of the fixture's killed mounts would keep the level from rising.
+    for session in cluster.json("status", "--clients")["sessions"]:
+        cluster.dfs("client", "evict", session["session"], check=False)
     if cluster.json("cluster", "upgrade")["raised"]:
         verify(cluster, tree)
     if secure_settings(cluster.home):
