@@ -10,7 +10,7 @@ mod processes;
 use crate::error::{About, CliError};
 use crate::{Result, settings};
 use dfs_transport::tls::private_file::PrivateFile;
-use processes::{Birth, Process};
+use processes::{Birth, Caller, Process};
 use serde::{Deserialize, Serialize};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -78,9 +78,8 @@ impl CurrentDir {
         }
 
         // A subshell may have meant it for its parent, and a job may have outlived the shell that it inherits from.
-        let own = callers.last().map(|top| top.process).or_else(|| Process::find(std::process::id()));
-        let Some(own) = own else { return Ok(None) };
-        if files_in(&self.dir_of(&sessions, own)).any(|file| !later.contains(&file)) {
+        let Some(top) = callers.last() else { return Ok(None) };
+        if files_in(&self.dir_of(&sessions, top.process)).any(|file| !later.contains(&file)) {
             return Err(CliError::Usage(
                 "the last `dfs cd` here was that of another shell or script: give an absolute path, or run \
                  `dfs cd` in this one"
@@ -98,8 +97,14 @@ impl CurrentDir {
             )));
         }
 
-        let sessions = sessions_dir().about("cannot store the current directory")?;
-        let Some(shell) = processes::callers().into_iter().find(|caller| !caller.is_wrapper) else {
+        let sessions = sessions_dir().about(format!(
+            "cannot store the current directory, which needs HOME and /proc (set {CWD_VARIABLE} instead)"
+        ))?;
+
+        // What has a file was a shell before its exec(3).
+        let is_shell =
+            |caller: &Caller| !caller.is_wrapper || self.file_of(&sessions, caller.process).exists();
+        let Some(shell) = processes::callers().into_iter().find(is_shell) else {
             return Err(CliError::Usage(format!(
                 "no shell or script has started this `dfs cd`, so it would apply to nothing: set {CWD_VARIABLE}"
             )));

@@ -15,6 +15,10 @@ pub struct Birth {
     pub pid: u32,
 }
 
+impl Birth {
+    const LATEST: Self = Self { ticks: u64::MAX, pid: u32::MAX };
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Process {
     pub birth: Birth,
@@ -56,20 +60,20 @@ impl Process {
     }
 }
 
-/// An ancestor of this command.
+/// An ancestor of this command, or its own process: a shell turns into its last command with exec(3).
 pub struct Caller {
     pub process: Process,
-    /// Its child on the way down to this command.
+    /// Its child on the way down to this command. For the command's own process, later than any child.
     pub child: Birth,
     pub is_wrapper: bool,
 }
 
-/// The ancestors, nearest first. They end with the session: what starts a terminal, a login or a service does
-/// not share its directory.
+/// This process and its ancestors, nearest first. They end with the session: what starts a terminal, a login or
+/// a service does not share its directory.
 pub fn callers() -> Vec<Caller> {
-    let mut callers = Vec::new();
-    let Some(mut child) = Process::find(std::process::id()) else { return callers };
+    let Some(mut child) = Process::find(std::process::id()) else { return Vec::new() };
     let mut is_wrapper = true;
+    let mut callers = vec![Caller { process: child, child: Birth::LATEST, is_wrapper }];
 
     while callers.len() < ANCESTORS_MAX
         && let Some(process) = Process::find(child.parent)
