@@ -13,13 +13,14 @@ use dfs_proto::limits;
 use dfs_transport::tls::MutualTls;
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use tokio::sync::OnceCell;
 
 pub use dfs_client::tree::join;
 
 const BATCH_ENTRIES: usize = 1 << 14;
 /// As Linux's MAXSYMLINKS.
-const SYMLINKS_MAX: usize = 40;
+pub const SYMLINKS_MAX: usize = 40;
 
 /// A connected client and the credentials that it uses.
 #[derive(Clone)]
@@ -33,6 +34,8 @@ pub struct Remote {
     pub start: Arc<OnceCell<Start>>,
     /// Set once a path in a mount has stood for the mount's file.
     pub translates: Arc<OnceCell<()>>,
+    /// The user has typed no path, so those of the command are the cluster's, however they look.
+    pub has_no_typed_path: Arc<AtomicBool>,
 }
 
 pub struct Start {
@@ -111,6 +114,7 @@ impl Remote {
             current_dir,
             start: Arc::default(),
             translates: Arc::default(),
+            has_no_typed_path: Arc::default(),
         })
     }
 

@@ -10,11 +10,11 @@
 //!
 //! An absolute path in a mount of this cluster stands for the file that the mount shows there, but only if it
 //! makes no sense as a path of the cluster: a command that works without a mount must not act elsewhere beside
-//! one.
+//! one. If it makes sense both ways, it is the cluster's, but is refused while the shell is in that mount.
 
 use crate::current_dir::{CWD_VARIABLE, CurrentDir};
 use crate::error::{About, CliError};
-use crate::file_access::{Last, Place, Remote, Start, components, join, missing};
+use crate::file_access::{Last, Place, Remote, SYMLINKS_MAX, Start, components, join, missing};
 use crate::{Result, format, mount_table};
 use dfs_client::InodeNo;
 use dfs_client::mount_ioctl::InodeIdentity;
@@ -25,6 +25,7 @@ use std::ffi::{OsStr, OsString};
 use std::io::ErrorKind;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Component, Path, PathBuf};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// How long a mount may take to answer.
@@ -68,7 +69,19 @@ impl Remote {
     /// there.
     pub async fn destination(&self, target: &[u8], name: &[u8]) -> Result<Place> {
         let place = self.file_place(target).await?;
-        if place.is_dir() { self.walk(&join(target, name), Last::Follow).await } else { Ok(place) }
+        if place.is_dir() { self.walk_below(target, name, Last::Follow).await } else { Ok(place) }
+    }
+
+    /// Resolves a name that the command puts into a typed directory. The directory alone decides how the path
+    /// is read: `data` in the cluster's `/` is not a mount on `/data`.
+    pub async fn walk_below(&self, dir: &[u8], name: &[u8], last: Last) -> Result<Place> {
+        let path = join(dir, name);
+        if Box::pin(self.absolute(dir, Needs::Parent)).await? == dir {
+            return self.resolve(&path, &path, last).await?.ok_or_else(|| missing(&path));
+        }
+
+        // The name may be a symlink that leaves the mount.
+        self.walk(&path, last).await
     }
 
     /// Whether `target` is a directory to put the sources into. Several sources need one.
@@ -93,7 +106,7 @@ impl Remote {
 
         let start = self.start().await?;
         if start.is_shells {
-            let local = PathBuf::from(OsStr::from_bytes(path));
+            let local = path.to_vec();
             let follows = last == Last::Follow || (last == Last::Keep && path.ends_with(b"/"));
             let cause = match ask_mount(move || leaves_mount(&local, follows)).await {
                 Some(false) => return Ok(join(&start.path, path)),
@@ -113,6 +126,7 @@ impl Remote {
     /// A command's paths, or the working directory if there are none.
     pub async fn paths_or_working_dir(&self, paths: &[OsString]) -> Result<Vec<Vec<u8>>> {
         if paths.is_empty() {
+            self.has_no_typed_path.store(true, Ordering::Relaxed);
             return Ok(vec![self.working_dir().await?]);
         }
         Ok(paths.iter().cloned().map(OsStringExt::into_vec).collect())
@@ -167,7 +181,15 @@ impl Remote {
             ))
         };
         let local = std::env::current_dir().map_err(|_| refusal("the shell's directory is gone"))?;
-        let Some(point) = mount_table::dfs_mount_of(&local) else { return Ok(None) };
+        let Some(point) = mount_table::dfs_mount_of(&local) else {
+            if mount_table::all().is_err() && ask_mount(may_be_in_mount).await != Some(false) {
+                return Err(CliError::Usage(format!(
+                    "the shell is in a mount, which this command cannot follow without /proc: give an absolute \
+                     path of the cluster, or set {CWD_VARIABLE}"
+                )));
+            }
+            return Ok(None);
+        };
 
         match self.through_mount(&point, &local).await {
             Some(path) if self.is_shell_dir(&path).await => Ok(Some(path)),
@@ -193,9 +215,18 @@ impl Remote {
     }
 
     async fn translated(&self, path: &[u8], needs: Needs) -> Result<Option<Vec<u8>>> {
+        if CurrentDir::from_environment().is_some() || self.has_no_typed_path.load(Ordering::Relaxed) {
+            return Ok(None);
+        }
+
         let local = Path::new(OsStr::from_bytes(path));
-        let Some(point) = mount_of(local) else { return Ok(None) };
+        let Some(point) = mount_table::dfs_mount_of(local) else { return Ok(None) };
         if !self.is_absent(point.as_os_str().as_bytes()).await {
+            return Box::pin(self.refuse_two_readings(&point, local)).await.map(|()| None);
+        }
+
+        // `..` may leave the mount.
+        if local.components().any(|name| name == Component::ParentDir) {
             return Ok(None);
         }
         let Some(translated) = self.through_mount(&point, local).await else { return Ok(None) };
@@ -204,12 +235,7 @@ impl Remote {
         let check = async || {
             let above = point.parent().unwrap_or(&point);
             if could_be_created && !self.is_absent(above.as_os_str().as_bytes()).await {
-                return Err(CliError::Usage(format!(
-                    "'{}' is ambiguous: give {} for the mount's file, or set {CWD_VARIABLE}=/ for that path of \
-                     the cluster",
-                    local.display(),
-                    format::name(&translated)
-                )));
+                return Err(ambiguous(local, &translated));
             }
             Ok(())
         };
@@ -217,6 +243,30 @@ impl Remote {
         // After one path of the mount, the others are meant the same way.
         self.translates.get_or_try_init(check).await?;
         Ok(Some(translated))
+    }
+
+    /// For a path below a mount point that the cluster has too. In that mount, it may come from `$PWD`.
+    async fn refuse_two_readings(&self, point: &Path, local: &Path) -> Result {
+        let shells_mount = std::env::current_dir().ok().and_then(|dir| mount_table::dfs_mount_of(&dir));
+        if shells_mount.as_deref() != Some(point) {
+            return Ok(());
+        }
+
+        let plain = PathBuf::from(OsString::from_vec(normalized(local.as_os_str().as_bytes())));
+        let Some(translated) = self.through_mount(point, &plain).await else { return Ok(()) };
+        let Some(top) = self.through_mount(point, point).await else { return Ok(()) };
+
+        // The cluster's own path may be what is mounted, or a symlink to it.
+        if self.number_at(&top).await == self.number_at(point.as_os_str().as_bytes()).await {
+            return Ok(());
+        }
+        Err(ambiguous(local, &translated))
+    }
+
+    /// The inode that a path of the cluster leads to.
+    pub async fn number_at(&self, path: &[u8]) -> Option<u64> {
+        let place = self.resolve(path, path, Last::Follow).await.ok()??;
+        Some(place.attr?.ino)
     }
 
     async fn is_absent(&self, path: &[u8]) -> bool {
@@ -260,6 +310,28 @@ impl Remote {
     }
 }
 
+fn ambiguous(local: &Path, translated: &[u8]) -> CliError {
+    CliError::Usage(format!(
+        "'{}' is ambiguous: give {} for the mount's file, or set {CWD_VARIABLE}=/ for that path of the cluster",
+        local.display(),
+        format::name(translated)
+    ))
+}
+
+/// Whether the shell may be in a mount of dfs, judged without the mount table.
+fn may_be_in_mount() -> bool {
+    let Err(error) = InodeIdentity::of(Path::new(".")) else { return true };
+    if error.raw_os_error() == Some(libc::ENOTTY) {
+        return false;
+    }
+
+    // The directory may be unreadable.
+    match rustix::fs::statfs(".") {
+        Ok(found) => found.f_type == libc::FUSE_SUPER_MAGIC,
+        Err(_) => true,
+    }
+}
+
 /// None: the mount does not answer.
 async fn ask_mount<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     tokio::time::timeout(MOUNT_TIMEOUT, tokio::task::spawn_blocking(call)).await.ok()?.ok()
@@ -284,31 +356,46 @@ fn is_relative(path: &[u8]) -> bool {
 
 /// Whether a relative path passes through something that the shell and the cluster resolve differently: `..`
 /// at the mount's top, another mount, or an absolute symlink.
-fn leaves_mount(path: &Path, follows_last: bool) -> bool {
-    let mount = |path: &Path, flags| {
-        let found = rustix::fs::statx(CWD, path, flags, StatxFlags::MNT_ID).ok()?;
+fn leaves_mount(path: &[u8], follows_last: bool) -> bool {
+    let mount = |path: &Path| {
+        let found = rustix::fs::statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::MNT_ID).ok()?;
         Some((found.stx_dev_major, found.stx_dev_minor, found.stx_mnt_id))
     };
-    let own = mount(Path::new("."), AtFlags::empty());
+    let mut reached = PathBuf::from(".");
+    let own = mount(&reached);
 
-    path.ancestors().any(|part| {
-        let follows = follows_last || part != path;
-        let flags = if follows { AtFlags::empty() } else { AtFlags::SYMLINK_NOFOLLOW };
-        let is_absolute_link = follows && part.read_link().is_ok_and(|target| target.is_absolute());
-        is_absolute_link || mount(part, flags).is_some_and(|found| Some(found) != own)
-    })
-}
+    let mut remaining = components(path);
+    let mut links = 0;
+    // The command itself reports a loop.
+    while links <= SYMLINKS_MAX
+        && let Some(name) = remaining.pop_front()
+    {
+        reached.push(OsStr::from_bytes(&name));
+        if mount(&reached).is_some_and(|found| Some(found) != own) {
+            return true;
+        }
 
-fn mount_of(path: &Path) -> Option<PathBuf> {
-    // `..` may leave the mount.
-    let is_literal = CurrentDir::from_environment().is_some()
-        || path.components().any(|name| name == Component::ParentDir);
-    if is_literal { None } else { mount_table::dfs_mount_of(path) }
+        if (follows_last || !remaining.is_empty())
+            && let Ok(target) = reached.read_link()
+        {
+            if target.is_absolute() {
+                return true;
+            }
+
+            links += 1;
+            reached.pop();
+            remaining = components(target.as_os_str().as_bytes()).into_iter().chain(remaining).collect();
+        }
+    }
+    false
 }
 
 /// A symlink that leaves the mount would lead to an unrelated file in the cluster.
 fn stays_inside(point: &Path, path: &Path) -> bool {
-    path.ancestors()
+    // With a trailing slash, a symlink would not show as one.
+    path.components()
+        .as_path()
+        .ancestors()
         .filter(|path| path.is_symlink())
         .all(|link| link.canonicalize().is_ok_and(|target| target.starts_with(point)))
 }

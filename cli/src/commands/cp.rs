@@ -115,20 +115,19 @@ impl Copier<'_> {
             return Err(CliError::failed(from.shown(), "Is a directory (-r copies it)"));
         }
 
-        // "dir/." stands for the directory's contents.
-        let target = base_name(path)
-            .filter(|_| into_dir && !ends_with_dot(path))
-            .map_or_else(|| target.to_vec(), |name| join(target, &name));
-        let place = remote
-            .walk(&target, if source.kind() == Kind::Symlink { Last::Keep } else { Last::Follow })
-            .await?;
-        let names_missing_dir = place.attr.is_none() && target.ends_with(b"/");
+        let last = if source.kind() == Kind::Symlink { Last::Keep } else { Last::Follow };
+        let place = match base_name(path) {
+            // "dir/." stands for the directory's contents.
+            Some(name) if into_dir && !ends_with_dot(path) => remote.walk_below(target, &name, last).await?,
+            _ => remote.walk(target, last).await?,
+        };
+        let names_missing_dir = place.attr.is_none() && place.path.ends_with(b"/");
         if !from.is_dir() && names_missing_dir {
-            return Err(missing(&target));
+            return Err(missing(&place.path));
         }
 
         if !from.is_dir() {
-            written.claim(path, &target)?;
+            written.claim(path, &place.path)?;
         }
 
         if from.is_dir() && self.is_below(&place, &source).await.about(place.shown())? {

@@ -3,7 +3,7 @@
 use crate::context::Context;
 use crate::each::Each;
 use crate::error::{About, CliError};
-use crate::file_access::{Last, Remote, base_name, join, missing};
+use crate::file_access::{Last, Place, Remote, base_name, missing};
 use crate::typed_path::normalized;
 use crate::{Result, format, json};
 use dfs_client::InodeNo;
@@ -32,18 +32,31 @@ pub async fn run(context: &Context, remote: &Remote, args: Args) -> Result {
     let mut linked = 0;
     let is_dir = remote.is_target_dir(args.targets.len(), link).await?;
     for target in args.targets.iter().map(|target| target.as_bytes()) {
-        let link = if is_dir { join(link, &base_name(target).unwrap_or_default()) } else { link.to_vec() };
-        linked += u64::from(each.record(create_link(context, remote, &args, target, &link).await)?.is_some());
+        let create = async {
+            let place = if is_dir {
+                remote.walk_below(link, &base_name(target).unwrap_or_default(), Last::Keep).await?
+            } else {
+                remote.walk(link, Last::Keep).await?
+            };
+            create_link(context, remote, &args, target, &place).await
+        };
+        linked += u64::from(each.record(create.await)?.is_some());
     }
 
     context.output.summary(&json::Linked { linked }, &format!("linked {linked}"))?;
     each.finish()
 }
 
-async fn create_link(context: &Context, remote: &Remote, args: &Args, target: &[u8], link: &[u8]) -> Result {
+async fn create_link(
+    context: &Context,
+    remote: &Remote,
+    args: &Args,
+    target: &[u8],
+    place: &Place,
+) -> Result {
     let client = &remote.client;
     let cred = &remote.cred;
-    let place = remote.walk(link, Last::Keep).await?;
+    let link = &place.path[..];
     let source = if args.symbolic { None } else { Some(remote.existing(target, Last::Keep).await?.1.ino) };
     let name = match place.attr {
         None if link.ends_with(b"/") => return Err(missing(link)),
@@ -61,7 +74,9 @@ async fn create_link(context: &Context, remote: &Remote, args: &Args, target: &[
             };
 
             let is_old = async |path: &[u8]| {
-                remote.existing(path, Last::Follow).await.is_ok_and(|(_, attr)| attr.ino == old.ino)
+                // The cluster reads an absolute target as it is, whatever this machine has mounted there.
+                (path.starts_with(b"/") && remote.number_at(path).await == Some(old.ino))
+                    || remote.existing(path, Last::Follow).await.is_ok_and(|(_, attr)| attr.ino == old.ino)
             };
             let points_to_itself = args.symbolic
                 && (is_old(&target_path).await

@@ -3,7 +3,7 @@
 use crate::context::Context;
 use crate::each::{Each, Written};
 use crate::error::{About, CliError};
-use crate::file_access::{Last, Remote, base_name, join};
+use crate::file_access::{Last, Remote, base_name};
 use crate::typed_path::Needs;
 use crate::{Result, format, json};
 use std::ffi::OsString;
@@ -57,15 +57,18 @@ async fn move_path(
         return Err(CliError::failed(from.shown(), "cannot be moved"));
     };
 
-    let to = if directory { join(target, &name) } else { target.to_vec() };
-    // A trailing slash asks for a directory that is not there; the kernel allows it when a directory is
-    // moved.
-    let end = to.iter().rposition(|byte| *byte != b'/').map_or(0, |last| last + 1);
-    if end < to.len() && !from.is_dir() {
-        return Err(CliError::failed(format::name(&to), "Not a directory"));
-    }
+    let to = if directory {
+        remote.walk_below(target, &name, Last::Keep).await?
+    } else {
+        // A trailing slash asks for a directory that is not there; the kernel allows it when a directory is
+        // moved.
+        let end = target.iter().rposition(|byte| *byte != b'/').map_or(0, |last| last + 1);
+        if end < target.len() && !from.is_dir() {
+            return Err(CliError::failed(format::name(target), "Not a directory"));
+        }
+        remote.walk(&target[..end], Last::Keep).await?
+    };
 
-    let to = remote.walk(&to[..end], Last::Keep).await?;
     if let Some(old) = to.attr {
         // A rename would leave both names of one inode, or put a symlink in place of what it leads to.
         let referent = remote.existing(source, Last::Follow).await.ok().map(|(_, attr)| attr.ino);

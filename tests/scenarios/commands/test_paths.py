@@ -16,7 +16,7 @@ def script(cluster, top):
     environment = cluster.environment | {"PATH": f"{cluster.programs}:{os.environ['PATH']}"}
 
     def run_script(text, cwd=cluster.home):
-        command = ("bash", "-c", f"{text}\ntrue")
+        command = ("bash", "-c", text)
         return run(*command, env=environment, cwd=cwd, start_new_session=True, timeout=120).stdout.split()
 
     return run_script
@@ -55,13 +55,19 @@ def test_a_relative_path_does_not_leave_the_shells_mount(cluster, top, dfs):
     bound = cluster.home / "bound"
     bound.mkdir()
     run("mount", "--bind", top / "source/sub", bound)
-    (top / "source/sub/absolute").symlink_to("/source")
+    links = {"absolute": "/source", "chain": "absolute", "through": "chain/sub", "inward": top / "source"}
+    for name, target in links.items():
+        (top / "source/sub" / name).symlink_to(target)
 
     for place in (part, bound):
         assert dfs("cat", "small", cwd=place) == "small"
         for path in ("../empty", "absolute/empty"):
             cluster.refused(2, "leads out of", "rm", "small", path, cwd=place)
-    dfs("rm", "absolute", cwd=part)
+
+    # These lead nowhere on this machine, or stay in its mount.
+    for path in ("absolute/", "chain", "chain/empty", "through/small", "inward/"):
+        cluster.refused(2, "leads out of", "chmod", "700", path, cwd=top / "source/sub")
+    dfs("rm", *links, cwd=part)
 
     assert os.listdir(top / "source/sub") == ["small"]
     assert (top / "source/empty").exists()
@@ -89,14 +95,70 @@ def test_a_mounts_path_is_not_created_in_the_cluster(cluster, top):
     cluster.refused(2, "is ambiguous", "rm", "-f", top / "source/empty")
 
 
+def test_a_path_of_both_the_shells_mount_and_the_cluster_is_refused(cluster, top, dfs):
+    twin = top / top.relative_to("/")
+    for tree in (top, twin):
+        (tree / "project/build").mkdir(parents=True)
+    inside = {"cwd": top / "project"}
+
+    for path in ("project/build", "project/../project/build"):
+        cluster.refused(2, "is ambiguous", "rm", "-rf", f"{top}/{path}", **inside)
+    assert dfs("ls", cwd=twin / "project") == "build"
+
+    dfs("rm", "-r", top / "project/build", env=cluster.environment | {"DFS_CWD": "/"}, **inside)
+    dfs("rm", "-r", top / "project")
+    assert (os.listdir(twin), os.listdir(top / "project")) == ([], ["build"])
+
+    twin.rmdir()
+    twin.symlink_to("/")
+    dfs("rm", "-r", top / "project/build", **inside)
+    assert os.listdir(top / "project") == []
+
+
+@pytest.mark.parametrize("command", ["cp -r", "mv", "put -r", "ln -s"])
+def test_a_name_that_a_command_adds_does_not_lead_into_a_mount(cluster, top, dfs, command):
+    above = top / top.parent.relative_to("/")
+    above.mkdir(parents=True)
+    source = cluster.home / "sources" / top.name
+    for made in (source, top / source.relative_to("/")):
+        made.mkdir(parents=True)
+        (made / "file").touch()
+
+    dfs(*command.split(), source, top.parent)
+
+    assert top.name in os.listdir(above)
+    assert not (top / "file").exists()
+
+
+def test_without_proc_a_relative_path_is_refused_in_a_mount(cluster, top, script):
+    def without_proc(text, **more):
+        return script(f"unshare -m bash -c 'mount -t tmpfs none /proc; {text}'", **more)
+
+    assert without_proc("dfs rm -rf b; echo $?; DFS_CWD=/a dfs pwd", cwd=top / "a") == ["2", "/a"]
+    assert (top / "b").exists()
+    assert without_proc("dfs pwd") == ["/"]
+    assert "DFS_CWD" in without_proc("dfs cd /a 2>&1 | cat")
+
+
+def test_a_shells_last_command_keeps_its_cd(top, script):
+    """bash runs that command in its own process."""
+    for name in ("a/old", "b/old"):
+        (top / name).mkdir()
+
+    script("dfs -q cd /a; (dfs -q cd /b; dfs rm -r old); true")
+    assert (os.listdir(top / "a"), os.listdir(top / "b")) == (["old"], [])
+    assert script("dfs -q cd /a; dfs pwd") == ["/a"]
+    assert script("dfs -q cd /a; (dfs -q cd /b; dfs -q cd /source); dfs pwd") == ["/a"]
+
+
 def test_cd_applies_to_its_shell_and_to_what_that_starts_later(script):
-    assert script("dfs -q cd /a; dfs pwd; echo $(dfs pwd); (dfs pwd | cat); bash -c 'dfs pwd; true'") == ["/a"] * 4
+    assert script("dfs -q cd /a; dfs pwd; echo $(dfs pwd); (dfs pwd | cat); bash -c 'dfs pwd'") == ["/a"] * 4
     assert script("dfs pwd") == ["/"]
     assert script("timeout 60 dfs -q cd /a; timeout 60 dfs pwd") == ["/a"]
-    assert script("dfs -q cd /a; bash -c 'dfs -q cd /b; dfs pwd; true'; dfs pwd") == ["/b", "/a"]
+    assert script("dfs -q cd /a; bash -c 'dfs -q cd /b; dfs pwd'; dfs pwd") == ["/b", "/a"]
     assert script("dfs -q cd /a; setsid -w bash -c 'dfs pwd; dfs -q cd /b; true'; dfs pwd") == ["/", "/a"]
 
-    job = "mkfifo go; dfs -q cd /a; (read -r <go; dfs pwd; true) & dfs -q cd /b; echo >go; wait; dfs pwd"
+    job = "mkfifo go; dfs -q cd /a; (read -r <go; dfs pwd) & dfs -q cd /b; echo >go; wait; dfs pwd"
     assert script(job) == ["/a", "/b"]
 
 
