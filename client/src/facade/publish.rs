@@ -40,13 +40,15 @@ impl Inode {
     }
 
     /// Gives this new file the group, the permissions and the storage policy of the one that it replaces, and
-    /// for root its owner.
+    /// for root its owner. A policy beyond the bounds of a confined identity is left out.
     ///
     /// # Errors
     /// `ErrorNotPermitted` if the user is not in the group, and anybody's rights depend on that group.
     pub async fn take_over_from(&self, old: &Self) -> FsResult<()> {
-        let (uid, gid) = self.try_owner_of(old).await?;
-        self.set_access(old, old.access().await?.handed_to(uid, gid)?).await
+        // An earlier attempt may have changed this file since the handle was made.
+        let new = self.fs.inode_by_number(self.ino()).await?;
+        let (uid, gid) = new.try_owner_of(old).await?;
+        new.set_access(old, old.access().await?.handed_to(uid, gid)?).await
     }
 
     /// As [`Inode::take_over_from`], but narrows the permissions if the group cannot be kept.
@@ -58,7 +60,7 @@ impl Inode {
         self.set_access(old, access).await
     }
 
-    async fn access(&self) -> FsResult<Access> {
+    pub(super) async fn access(&self) -> FsResult<Access> {
         let Attr { uid, gid, mode, has_acl, .. } = self.attr;
         let acl = if has_acl { self.xattr(acl::ACCESS).await? } else { None };
         Ok(Access { uid, gid, mode: mode & 0o777, acl: acl.map(Vec::from) })
@@ -91,14 +93,18 @@ impl Inode {
         let differing = |old, new| (old != new).then_some(old);
         let replicas = differing(replicas, new.replicas);
         let min_replicas = differing(min_replicas, new.min_replicas);
+        // Beside a mode, the master skips the policies that a confined identity may not set.
         let change =
             SetAttr { mode: Some(mode), replicas, min_replicas, ..SetAttr::copying_form(&old.attr, new) };
         if has_acl || mode != new.mode || change.sets_policy() {
             self.set(change).await?;
         }
 
-        if versions > new.versions {
-            self.change_tree(tree_change::Op::SetVersions(versions)).await?;
+        if versions > new.versions
+            && let Err(error) = self.change_tree(tree_change::Op::SetVersions(versions)).await
+            && error.code != ErrorCode::ErrorNotPermitted
+        {
+            return Err(error);
         }
         Ok(())
     }

@@ -246,3 +246,18 @@ async fn a_cancelled_removal_completes() {
     tokio::time::timeout(Duration::from_secs(20), removed).await.expect("removed");
     assert_eq!(code(fs.stat("/d").await), ErrorCode::ErrorNotFound);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_second_takeover_undoes_the_first() {
+    let (_cluster, _, fs) = start(0).await;
+    for (path, mode) in [("/new", 0o600), ("/open", 0o644), ("/private", 0o600)] {
+        touch(&fs, path, mode).await;
+    }
+
+    let new = fs.inode("/new").await.expect("inode");
+    for path in ["/open", "/private"] {
+        let old = fs.inode(path).await.expect("inode");
+        new.take_over_from(&old).await.expect("take over");
+        assert_eq!(fs.stat("/new").await.expect("stat").mode, old.attr().mode);
+    }
+}
