@@ -54,6 +54,41 @@ def test_a_file_whose_group_cannot_be_kept_is_not_replaced(transfer, flags):
     assert [(transfer.target / name).read_text() for name in names_in(transfer.target)] == ["old", "public"]
 
 
+@both_engines
+def test_a_preserved_mode_opens_a_file_to_no_other_group_or_acl_entry(transfer, flags):
+    names = ["acl", "other-group", "same-group"]
+    write(transfer.target, *names, data=b"old")
+    write(transfer.source, *names, "new")
+    run("setfacl", "-m", "u:7:rw", transfer.target / "acl")
+    os.chown(transfer.target / "other-group", 0, 2000)
+    os.chown(transfer.source / "new", 0, 2000)
+    run("chmod", "600", *names, cwd=transfer.target)
+    names.append("new")
+    run("chmod", "760", *names, cwd=transfer.source)
+
+    # With --update, the second run compares only the attributes.
+    for _ in range(2):
+        transfer("-p", *flags, sources=names)
+        assert [mode_of(transfer.target / name) for name in names] == [0o700, 0o700, 0o760, 0o760]
+
+
+def test_a_policy_beyond_an_identitys_bounds_does_not_stop_its_put(sandbox):
+    cluster = LocalCluster(sandbox)
+    cluster.up("--chunkds", "1")
+    write(cluster.top, "home/ann/replicas", "home/ann/versions")
+    write(sandbox.work, "new")
+    credential = sandbox.work / "ann.credential"
+    cluster.dfs("access", "create", "ann", "--path", "/home/ann", "--out", credential)
+
+    for policy, value in (("replicas", "2"), ("versions", "101")):
+        (cluster.top / "home/ann" / policy).chmod(0o640)
+        cluster.dfs("set", f"--{policy}", value, f"/home/ann/{policy}")
+        cluster.dfs("--credential", credential, "put", sandbox.work / "new", f"/{policy}")
+
+        replaced = cluster.top / "home/ann" / policy
+        assert (replaced.read_text(), mode_of(replaced)) == ("new", 0o640)
+
+
 def test_a_plain_copy_keeps_a_directory_private_and_a_symlinks_time(transfer):
     write(transfer.source, "dir/file")
     (transfer.source / "dir").chmod(0o700)

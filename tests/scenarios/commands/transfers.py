@@ -51,8 +51,8 @@ class Transfer:
         top = self.typed(self.target)
         return sorted((line["action"], os.path.relpath(line["path"], top)) for line in lines)
 
-    def start(self, *flags):
-        words = [self.cluster.programs / "dfs", *self.words(flags)]
+    def start(self, *flags, **operands):
+        words = [self.cluster.programs / "dfs", *self.words(flags, **operands)]
         return subprocess.Popen(words, env=self.cluster.environment, stderr=subprocess.PIPE, text=True)
 
     def assert_equal(self):

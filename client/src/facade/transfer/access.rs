@@ -45,6 +45,17 @@ impl Access {
         Ok(Self { uid, gid, mode: self.mode & 0o777, acl: list.as_ref().map(Acl::encode) })
     }
 
+    /// The mode that this file gets if that of its source is to be preserved. The source's group bits were
+    /// meant for the source's group, so they give no new right to another group or to the entries of an ACL.
+    #[must_use]
+    pub fn preserved_mode(&self, source_mode: u32, source_gid: u32) -> u32 {
+        if self.acl.is_some() || self.gid != source_gid {
+            source_mode & (self.mode | !0o070)
+        } else {
+            source_mode
+        }
+    }
+
     /// The mode for a file of another group, with which nobody gains a right.
     pub(crate) fn mode_for_other_group(&self) -> FsResult<u32> {
         if !self.depends_on_group()? {
@@ -106,6 +117,14 @@ mod tests {
             assert_eq!(old.handed_to(1, 2).is_err(), narrowed.is_some(), "{old:?}");
             assert_eq!(old.mode_for_other_group(), Ok(narrowed.unwrap_or(old.mode)));
         }
+    }
+
+    #[test]
+    fn a_sources_group_bits_open_a_file_only_to_the_same_group() {
+        let masked = Access { mode: 0o600, ..shared(&[(Tag::User, 5, 6)], 0, 0) };
+        assert_eq!(masked.preserved_mode(0o760, 1), 0o700);
+        assert_eq!(access(0o600, &[]).preserved_mode(0o660, 1), 0o660);
+        assert_eq!(access(0o650, &[]).preserved_mode(0o1664, 2), 0o1644);
     }
 
     #[test]

@@ -144,11 +144,13 @@ impl Download<'_> {
 
         let file = Arc::new(file);
         let work = async {
-            if let Some(old) = &old {
-                take_over(&file, local, old).about(bytes_of(local))?;
-            }
+            let inherited =
+                old.as_ref().map(|old| take_over(&file, local, old)).transpose().about(bytes_of(local))?;
 
-            let attr = self.copy_pieces(path, InodeNo(attr.ino), &file, local).await?;
+            let mut attr = self.copy_pieces(path, InodeNo(attr.ino), &file, local).await?;
+            if let Some(access) = inherited {
+                attr.mode = access.preserved_mode(attr.mode, attr.gid);
+            }
             self.finish(&attr, &file).about(bytes_of(local))?;
             std::fs::rename(&part, local).about(bytes_of(local))
         };
@@ -305,7 +307,7 @@ impl Download<'_> {
 }
 
 /// Gives a new file the group and the permissions of the one at `local`, and for root its owner.
-fn take_over(file: &File, local: &Path, old: &Metadata) -> Result<(), Cause> {
+fn take_over(file: &File, local: &Path, old: &Metadata) -> Result<Access, Cause> {
     let new = file.metadata()?;
     if (new.uid(), new.gid()) != (old.uid(), old.gid()) {
         // Even root may be refused: a container does not know all users.
@@ -340,7 +342,7 @@ fn take_over(file: &File, local: &Path, old: &Metadata) -> Result<(), Cause> {
     if file.metadata()?.mode() & 0o777 != access.mode {
         file.set_permissions(Permissions::from_mode(access.mode))?;
     }
-    Ok(())
+    Ok(access)
 }
 
 fn preserve_symlink_times(attr: &Attr, link: &Path) -> std::io::Result<()> {

@@ -50,6 +50,9 @@ pub enum Cause {
     /// A file ended before the size that it had when it was opened.
     #[error("became shorter while it was read")]
     Shortened,
+    /// A file was rewritten during its upload.
+    #[error("changed while it was read, so it is not copied")]
+    Changed,
     /// A name would lead out of the local directory.
     #[error("has an entry with an invalid name")]
     InvalidName,

@@ -5,6 +5,7 @@ mod download;
 mod error;
 pub mod overlap;
 pub mod ranges;
+mod source;
 mod upload;
 
 pub use access::Access;

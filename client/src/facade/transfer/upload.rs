@@ -3,7 +3,8 @@
 
 use super::error::{About, Cause, Result, TransferError, failed};
 use super::overlap::ClusterOperand;
-use super::{Control, Options, STEP, bytes_of, ranges, refuse_overlap, temporary_name};
+use super::source::Source;
+use super::{Control, Options, STEP, bytes_of, refuse_overlap, temporary_name};
 use crate::tree::join;
 use crate::{FileSystem, Inode, InodeNo, OpenFile, OpenFlags, Privileges};
 use bytes::Bytes;
@@ -11,7 +12,7 @@ use dfs_proto::v1::{Attr, Create, ErrorCode, Kind, SetAttr, Timestamp};
 use std::cell::RefCell;
 use std::fs::{File, Metadata};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncReadExt};
@@ -83,10 +84,10 @@ impl Upload<'_> {
 
         let file = File::open(local).about(bytes_of(local))?;
         let meta = file.metadata().about(bytes_of(local))?;
-        let size = meta.len();
-        self.replace(place, meta.mode() & 0o777, Some(&meta), |open| async move {
-            if size > 0 {
-                self.copy_pieces(Arc::new(file), local, size, open).await
+        let meta = &meta;
+        self.replace(place, meta.mode() & 0o777, Some(meta), |open| async move {
+            if meta.len() > 0 {
+                self.copy_pieces(&Source::new(file, meta, local), &open).await
             } else {
                 // Those of /proc say that they are empty, and are not.
                 self.copy(
@@ -209,40 +210,28 @@ impl Upload<'_> {
             return Ok(());
         }
 
-        let change = SetAttr {
+        let mut change = SetAttr {
             ino: attr.ino,
             size: (now.size != size).then_some(size),
             by_handle: true,
             ..kept.map(preserved).unwrap_or_default()
         };
+        if let Some(source) = kept
+            && place.attr.is_some()
+        {
+            let inherited = Inode { fs: self.fs.clone(), attr: now }.access().await.about(&place.path)?;
+            change.mode = change.mode.map(|mode| inherited.preserved_mode(mode, source.gid()));
+        }
         self.fs.client.setattr(&self.fs.cred, change).await.about(&place.path).map(drop)
     }
 
     /// The data of a regular file, several pieces at a time.
-    async fn copy_pieces(
-        &self,
-        file: Arc<File>,
-        local: &Path,
-        size: u64,
-        open: Arc<OpenFile>,
-    ) -> Result<u64> {
-        let data = ranges::local_data(&file, size).about(bytes_of(local))?;
+    async fn copy_pieces(&self, source: &Source<'_>, open: &OpenFile) -> Result<u64> {
         let privileges = &Privileges::of_writer(&self.fs.cred);
-        let file = &file;
-        let open = &open;
-
-        let read = |at, wanted| async move { read_block(file, at, wanted).await.about(bytes_of(local)) };
         let write = |at, block: Bytes| async move {
-            self.fs.client.write(open, at, &block, privileges).await.about(bytes_of(local)).map(drop)
+            self.fs.client.write(open, at, &block, privileges).await.about(source.path).map(drop)
         };
-        let moved = |bytes| self.control.observer.add_bytes(bytes);
-        let copy = |piece| async move {
-            let is_whole = ranges::copy_piece(piece, read, write, moved).await?;
-            if is_whole { Ok(()) } else { Err(failed(bytes_of(local), Cause::Shortened)) }
-        };
-
-        ranges::copy_pieces(&data, copy).await?;
-        Ok(size)
+        source.read_unchanged(write, |bytes| self.control.observer.add_bytes(bytes)).await
     }
 
     /// Uploads a tree: one task walks and makes directories, several move files.
@@ -431,18 +420,6 @@ fn preserved(meta: &Metadata) -> SetAttr {
         mtime: Some(stamp(meta.mtime(), meta.mtime_nsec())),
         ..SetAttr::default()
     }
-}
-
-/// One positioned read, off the runtime's threads.
-async fn read_block(file: &Arc<File>, at: u64, want: usize) -> std::io::Result<Bytes> {
-    let file = Arc::clone(file);
-    let read = tokio::task::spawn_blocking(move || {
-        let mut block = vec![0; want];
-        let got = file.read_at(&mut block, at)?;
-        block.truncate(got);
-        Ok(block.into())
-    });
-    read.await.map_err(std::io::Error::other)?
 }
 
 /// Fills the buffer as far as the input goes; a pipe gives a few KiB at a time.

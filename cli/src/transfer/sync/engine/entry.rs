@@ -90,7 +90,9 @@ impl<S: Tree, T: Tree> Engine<S, T> {
             return Ok(false);
         }
 
-        let wanted = self.wanted(item, &old.attributes);
+        let mut wanted = self.wanted(item, &old.attributes);
+        self.limit_mode(item, old, &mut wanted).await?;
+
         let steps = plan(&old.attributes, &wanted);
         let would_change_other_files = !steps.is_empty() && old.links > item.inode.links;
         let is_shared = self.options.archive && old.has_other_names();
@@ -166,15 +168,18 @@ impl<S: Tree, T: Tree> Engine<S, T> {
         handle: &T::Handle,
         flush: impl Future<Output = Result>,
     ) -> Result<InodeId> {
-        if let Some(old) =
-            draft.old.filter(|old| !self.options.archive && old.is_file() && item.inode.is_file())
-        {
+        let replaced = draft.old.filter(|old| !self.options.archive && old.is_file() && item.inode.is_file());
+        if let Some(old) = replaced {
             self.take_over(handle, old).await.about(self.shown(&item.path))?;
         }
 
         let mut new = self.inspect_target(handle, &item.path).await?;
         new.attributes.mtime = None;
-        let wanted = self.wanted(item, &new.attributes);
+        let mut wanted = self.wanted(item, &new.attributes);
+        if replaced.is_some() {
+            self.limit_mode(item, &new, &mut wanted).await?;
+        }
+
         let flags = wanted.flags;
         self.settle(&new, Attributes { flags: flags & !PROTECTING_FLAGS, ..wanted }, &item.path).await?;
         flush.await?;
@@ -204,13 +209,23 @@ impl<S: Tree, T: Tree> Engine<S, T> {
             }
         }
 
-        let acl = old.xattrs.get(acl::ACCESS).cloned();
-        let access = Access { uid: old.uid, gid: old.gid, mode: old.mode.unwrap_or(0), acl };
-        let Access { mode, acl, .. } = access.handed_to(current.uid, current.gid)?;
+        let Access { mode, acl, .. } = access_of(&old).handed_to(current.uid, current.gid)?;
         let xattrs = acl.into_iter().map(|value| (acl::ACCESS.to_vec(), value)).collect();
         for step in plan(&current, &Attributes { mode: Some(mode), xattrs, ..current.clone() }) {
             self.target.apply(new, &step).await?;
         }
+        Ok(())
+    }
+
+    /// Without `--archive` a file keeps its group and its ACL, for which the source's mode was not meant.
+    async fn limit_mode(&self, item: &Item<S>, file: &InodeOf<T>, wanted: &mut Attributes) -> Result {
+        if self.options.archive || wanted.mode == file.attributes.mode {
+            return Ok(());
+        }
+
+        let file = self.target.inspect(&file.handle, Detail::Access).await.about(self.shown(&item.path))?;
+        let access = access_of(&file.attributes);
+        wanted.mode = wanted.mode.map(|mode| access.preserved_mode(mode, item.inode.attributes.gid));
         Ok(())
     }
 
@@ -219,4 +234,9 @@ impl<S: Tree, T: Tree> Engine<S, T> {
         let removed = self.target.remove(draft.dir, &draft.name, false).await;
         removed.inspect_err(|error| tracing::warn!(%error, "cannot remove a temporary file")).is_ok()
     }
+}
+
+fn access_of(file: &Attributes) -> Access {
+    let acl = file.xattrs.get(acl::ACCESS).cloned();
+    Access { uid: file.uid, gid: file.gid, mode: file.mode.unwrap_or(0), acl }
 }
