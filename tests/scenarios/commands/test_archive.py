@@ -4,6 +4,7 @@ import json
 import os
 import signal
 import stat
+from pathlib import Path
 
 import pytest
 
@@ -229,6 +230,10 @@ def temporary_file(transfer):
     return wait_for("the copy begins", lambda: list(transfer.target.glob("dir/.large.*.dfs-part")))[0]
 
 
+def bytes_read(process):
+    return int(Path(f"/proc/{process.pid}/io").read_text().split()[1])
+
+
 @pytest.fixture
 def slow_flags(transfer):
     """Flags with which the data of `dir/large` has to pass the chunk daemon."""
@@ -271,6 +276,43 @@ def test_a_file_that_changes_meanwhile_is_copied_again(transfer, slow_flags):
     assert process.returncode == 1
     assert transfer(*MIRROR)["files"] == 1
     transfer.assert_equal()
+
+
+@only_put
+@pytest.mark.parametrize("change", ["rewrite", "rewrite, old time", "rewrite, append", "append"])
+def test_a_plain_put_stores_no_file_that_is_rewritten_meanwhile(transfer, slow_flags, change):
+    path = transfer.source / "dir/large"
+    data = os.urandom(32 * MIB)
+    write(transfer.source, "dir/large", data=data)
+    write(transfer.target, "dir/large", data=b"old")
+    transfer.cluster.dfs("sync", transfer.mounted.parent)
+    before = path.stat()
+
+    with frozen(transfer.cluster.processes["chunkd-1"].pid):
+        process = transfer.start(*slow_flags[2:], sources=["dir/large"], target="dir")
+        wait_for("the first block is read", lambda: bytes_read(process) >= MIB)
+        with path.open("r+b") as file:
+            if "rewrite" in change:
+                file.write(bytes(len(data)))
+            if "append" in change:
+                file.seek(0, os.SEEK_END)
+                file.write(b"more")
+        if "old time" in change:
+            os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+
+    errors = process.communicate(timeout=60)[1]
+    expected = (0, False, data) if change == "append" else (1, True, b"old")
+    assert (process.returncode, "changed while" in errors, (transfer.target / "dir/large").read_bytes()) == expected
+    assert names_in(transfer.target) == ["dir", "dir/large"]
+
+
+def test_a_users_archive_does_not_fail_for_a_selinux_label(transfer):
+    write(transfer.source, "file")
+    give_to_user(transfer.source, transfer.target)
+    os.setxattr(transfer.source / "file", "security.selinux", b"unconfined_u:object_r:user_home_t:s0\0")
+
+    assert transfer("-a", **UNPRIVILEGED)["not_kept"] == []
+    assert (transfer.target / "file").read_text() == "file"
 
 
 def test_a_single_file_removes_only_its_own_leftovers(transfer):

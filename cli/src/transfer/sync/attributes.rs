@@ -57,6 +57,8 @@ impl Attributes {
             lost.push(NotKept::Flags);
         }
 
+        // The target's own policy labels a user's copy, so another label is no loss.
+        self.xattrs.remove(SELINUX_LABEL);
         self.xattrs.retain(|name, value| {
             let needs_root = name.starts_with(b"trusted.") || name.starts_with(b"security.");
             let is_lost = needs_root && current.xattrs.get(name) != Some(value);
