@@ -44,7 +44,8 @@ impl MissingFile {
             Some(start) => format!("{}.../", shown(start)),
             None => format!("{}/", shown(&change.path)),
         };
-        let cause = format!("a directory at level {level} is too deep for the target");
+        let cause =
+            format!("a directory at level {level} is too deep for the target (--resync tries it again)");
         Self { path, cause, ino: change.ino, offset: level }
     }
 

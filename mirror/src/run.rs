@@ -169,7 +169,10 @@ impl<'m> Mirror<'m> {
         if std::mem::take(&mut claim.row.needs_rollback)
             && let Some(base) = claim.row.base.clone()
         {
-            claim.row.base = Some(claim.roll_back(&self.env, base).await?);
+            claim.row.base = match claim.roll_back(&self.env, base).await {
+                Err(Error::NeedsFullComparison) => None,
+                rolled_back => Some(rolled_back?),
+            };
             claim.save().await?;
         }
 

@@ -193,8 +193,9 @@ impl<'a> Applier<'a> {
 
         match applied {
             Err(Error::Target(error)) if error.code == ErrorCode::ErrorNameTooLong && is_dir(change) => {
-                // A rename would take a tree of the base too far down.
-                if change.other_path.is_some() {
+                // A rename would take a tree of the base too far down, or the directory's parent waits in the
+                // staging directory, at another level than its path has.
+                if self.base.is_some() {
                     return Err(Error::NeedsFullComparison);
                 }
                 self.too_deep.set(Some(depth::level(&change.path)));

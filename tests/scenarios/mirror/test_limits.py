@@ -15,16 +15,41 @@ def nest(cluster, path, levels):
     return deepest
 
 
-def test_a_tree_that_is_too_deep_stops_nothing_else(pair):
+def deep_target(pair):
+    """Returns the target's path in its cluster and in the mount."""
     target = nest(pair.target, pair.path, DEPTH_MAX - ROOM - 2) + "/copy"
     pair.arguments[1] = target
-    copy = pair.copy.parent / target.lstrip("/")
+    return target, pair.copy.parent / target.lstrip("/")
+
+
+def test_a_renamed_directory_does_not_make_the_target_seem_deeper(pair):
+    """It waits in the staging directory, one level further down than it ends up."""
+    _, copy = deep_target(pair)
+
+    # The entries of an older directory come first in the change list.
+    top = pair.original / "top"
+    (pair.original / "older").mkdir()
+    top.mkdir()
+    (pair.original / "older").rename(top / "older")
+    pair.arguments[0] += "/top"
+    pair.passes()
+
+    (top / "older").rename(top / "renamed")
+    (top / "renamed/below").mkdir()
+    (top / "renamed/below/file").write_text("file")
+    pair.passes()
+    assert tree(copy) == tree(top)
+
+
+def test_a_tree_that_is_too_deep_stops_nothing_else(pair):
+    target, copy = deep_target(pair)
     top = pair.original
 
     def partial_pass(*expected):
         pair.passes(status=1)
         listed = pair.target.dfs("mirror", "status", target).stdout
         assert all(f"{path}/" in listed for path in expected), listed
+        assert "--resync" in listed
         found = {str(path.relative_to(copy)) for path in copy.rglob("*")}
         fitting = {path for path in top.rglob("*") if len(path.relative_to(top).parts) + path.is_dir() <= ROOM + 1}
         assert {name for name in found if ".dfs-mirror" not in name} == {str(p.relative_to(top)) for p in fitting}
