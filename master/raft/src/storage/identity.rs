@@ -302,8 +302,8 @@ mod tests {
         let text = fs::read_to_string(dir.join("IDENTITY")).unwrap();
         fs::write(dir.join("IDENTITY"), text.replace("master", "chunkd")).unwrap();
         assert!(usage(claim(&dir, "c1", 1, false)).contains("belongs to a chunkd"));
-        fs::write(dir.join("IDENTITY"), text.replace("format = 1", "format = 8\nnew = true")).unwrap();
-        assert!(usage(claim(&dir, "c1", 1, false)).contains("format 8, this program knows 1 to 7"));
+        fs::write(dir.join("IDENTITY"), text.replace("format = 1", "format = 9\nnew = true")).unwrap();
+        assert!(usage(claim(&dir, "c1", 1, false)).contains("format 9, this program knows 1 to 8"));
 
         fs::write(dir.join("IDENTITY"), "format = ").unwrap();
         assert!(usage(claim(&dir, "c1", 1, false)).contains("damaged"));

@@ -1,6 +1,5 @@
 //! Request handlers, one module for each family of FUSE operations.
 
-mod bucket_files;
 pub mod dirs;
 pub mod files;
 pub mod getattr;

@@ -1,6 +1,5 @@
 //! Tests of file data, and their shared helpers.
 
-mod adoption;
 mod allowances;
 mod commits;
 mod damage;

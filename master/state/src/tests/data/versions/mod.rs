@@ -1,5 +1,7 @@
 //! Versions across the ways in which programs save, and their scope.
 
+mod adoption;
+
 use super::*;
 use crate::access::scope::{self, Location};
 use dfs_proto::tree::InodeClass;

@@ -1,6 +1,7 @@
 //! Directory changes: create without open, remove, rename and link.
 
-use super::bucket_files;
+mod bucket_files;
+
 use crate::fuse::caller::Caller;
 use crate::fuse::convert::name;
 use crate::fuse::interrupt::InterruptPolicy;
