@@ -76,6 +76,20 @@ def test_a_tree_is_synced_in_and_out(site, tree, name):
     assert not (site.top / name).exists()
 
 
+def test_s3cmd_changes_and_moves_an_object_with_tags_and_an_expiry(site, bucket):
+    rule = {"Status": "Enabled", "Filter": {}, "Expiration": {"Days": 9}}
+    bucket.put_bucket_lifecycle_configuration(LifecycleConfiguration={"Rules": [rule]})
+    bucket.write("key", bytes(6 * MIB), Tagging="a=b")
+    key, moved = [f"s3://{bucket.name}/{name}" for name in ("key", "moved")]
+    config = site.work / "s3cmd.ini"
+    config.write_text("[default]\nmultipart_copy_chunk_size_mb = 5\n")
+
+    run(*s3_command("s3cmd"), "modify", "--add-header=Cache-Control:no-store", key)
+    run(*s3_command("s3cmd"), "--config", config, "mv", key, moved)
+    head = bucket.head_object(Key="moved")
+    assert (bucket.names(), head["CacheControl"], head["ETag"][-3:]) == (["moved"], "no-store", '-2"')
+
+
 @pytest.mark.parametrize(("remote", "other"), [("s3", "dav"), ("dav", "s3")])
 def test_rclone_reads_by_one_protocol_what_it_wrote_by_the_other(site, tree, remote, other):
     run("rclone", "sync", "--retries", "1", tree, f"{remote}:by-{remote}")

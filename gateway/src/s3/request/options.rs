@@ -45,6 +45,16 @@ const HONOURED: &[(&[&str], &[&str])] = &[
     (&["x-amz-transition-default-minimum-object-size"], &["PutBucketLifecycleConfiguration"]),
 ];
 
+/// Headers of responses, which ask for nothing. s3cmd sends those of a HEAD back when it copies the object.
+const ECHOED: [&str; 6] = [
+    "x-amz-delete-marker",
+    "x-amz-expiration",
+    "x-amz-mp-parts-count",
+    "x-amz-request-id",
+    "x-amz-tagging-count",
+    "x-amz-version-id",
+];
+
 /// The beginnings of the headers that any call may have: they are handled for all calls, or promise nothing.
 const GENERAL: &[&str] = &[
     "x-amz-algorithm",
@@ -95,6 +105,9 @@ fn is_binding(call: &str, name: &str) -> bool {
     let begins = |beginning: &&str| name.starts_with(*beginning);
     if is_read(call) {
         return BINDING_READS.iter().any(begins);
+    }
+    if CREATING.contains(&call) && ECHOED.contains(&name) {
+        return false;
     }
     ["x-amz-", "if-", "content-range"].iter().any(begins) && !GENERAL.iter().any(begins)
 }
@@ -182,6 +195,8 @@ mod tests {
             ("PutObject", "x-amz-copy-source-if-match: a", "NotImplemented"),
             ("PutObject", "if-unmodified-since: yesterday", "InvalidArgument"),
             ("GetObjectTagging", "if-match: a", "NotImplemented"),
+            ("CopyObject", "x-amz-tagging-count: 1\nx-amz-expiration: a", "OK"),
+            ("DeleteObject", "x-amz-version-id: 1", "NotImplemented"),
             ("GetObject", "x-amz-te: append-md5", "OK"),
             ("DeleteObject", "x-amz-mfa: 1 2", "NotImplemented"),
             ("GetObject", "x-amz-server-side-encryption: AES256", "InvalidArgument"),
