@@ -16,7 +16,7 @@ import botocore.credentials
 import pytest
 import urllib3
 
-from harness.basics import MIB, ROOT
+from harness.basics import MIB, ROOT, run, wait_for
 
 from .site import HOSTILE, Bucket, fails, further_gateway, request
 
@@ -434,6 +434,23 @@ def test_a_user_uploads_in_parts_where_she_can_put(admin, ann):
     bucket.complete_multipart_upload(**completed)
     bucket.abort_multipart_upload(Key=aborted["Key"], UploadId=aborted["UploadId"])
     assert (bucket.read("ann/dir/key"), os.listdir(homes.dir)) == (b"part", ["ann"])
+
+
+def test_the_directory_of_uploads_is_no_way_around_a_homes_quota(site, admin, ann):
+    homes = Bucket.from_mount(admin)
+    (homes.dir / "ann").mkdir()
+    os.chown(homes.dir / "ann", 1001, 2000)
+    site.dfs("quota", "set", f"/{homes.name}/ann", "--bytes", "1MiB")
+    upload = homes.through(ann.s3).begin_upload("ann/dir/key")
+
+    staging = homes.dir / ".dfs-uploads-1001"
+    as_ann = ["setpriv", "--reuid=1001", "--regid=2000", "--clear-groups"]
+    large = run(*as_ann, "dd", "if=/dev/zero", f"of={staging}/large", "bs=1M", "count=2", "conv=fsync", check=False)
+    assert "quota exceeded" in large.stderr
+
+    run(*as_ann, "mkdir", "-p", staging / "tree/below", staging / upload["UploadId"] / "tree/below")
+    with further_gateway(site, upload_expiry_s=1):
+        wait_for("the sweep has removed it all", lambda: not staging.exists())
 
 
 def test_concurrent_completions_make_one_version(site, admin, bucket):

@@ -100,6 +100,11 @@ async fn expire_uploads(gateway: &Gateway, staging: &Staging<'_>, rules: Option<
     let tenants = &gateway.tenants;
     let fs = tenants.own_fs().await?;
 
+    // One user's files must not keep the bucket's rules from being applied.
+    if let Err(error) = staging.remove_strays(gateway.config.upload_expiry_s).await {
+        tracing::warn!(%error, dir = staging.name(), "cannot remove what is no upload from a directory of uploads");
+    }
+
     for (id, dir) in staging.all().await.unwrap_or_default() {
         let key = found(Record::load(&dir, &tenants.own_attributes).await)?.unwrap_or_default().key;
         let end_ms =

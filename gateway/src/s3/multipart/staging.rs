@@ -2,7 +2,7 @@
 //! gateway can continue an upload.
 //!
 //! A user may be able to write only a directory below the bucket, such as a home. The gateway then adds and
-//! removes that user's directory on its own account.
+//! removes that user's directory on its own account. A mount can fill it too, so it gets the home's quota.
 
 use crate::files::found;
 use crate::now_ms;
@@ -11,9 +11,13 @@ use crate::s3::acl::{SEARCH, WRITE};
 use crate::s3::record::Record;
 use crate::tenants::Tenants;
 use bytes::Bytes;
+use dfs_client::tree::TreeRemoval;
 use dfs_client::v1::tree_change::Op;
-use dfs_client::v1::{Kind, SetAttr, SetTrash};
-use dfs_client::{Attr, ErrorCode, FileSystem, FsError, FsResult, Inode, Replacing, TEMPORARY_PREFIX};
+use dfs_client::v1::tree_query::Topic;
+use dfs_client::v1::{DirEntry, Kind, Quota, SetAttr, SetTrash};
+use dfs_client::{
+    Attr, Cred, ErrorCode, FileSystem, FsError, FsResult, Inode, InodeNo, Replacing, TEMPORARY_PREFIX,
+};
 use futures::{StreamExt, TryStreamExt};
 use std::time::{Duration, SystemTime};
 
@@ -71,21 +75,34 @@ impl<'s> Staging<'s> {
         }
     }
 
-    async fn make_dir(&self) -> FsResult<()> {
+    async fn make_dir(&self, key: &str) -> FsResult<()> {
         let name = self.name.as_bytes();
-        if found(self.bucket.child(name).await)?.is_some() {
-            return Ok(());
-        }
         let Some(bucket) = self.bucket_as_root().await? else {
-            keep_no_history(&self.bucket.make_dir_with_mode(name, 0o700).await?).await;
+            if found(self.bucket.child(name).await)?.is_none() {
+                keep_no_history(&self.bucket.make_dir_with_mode(name, 0o700).await?).await;
+            }
             return Ok(());
         };
+
+        // Its other uploads may be for a directory with a larger quota.
+        let quota = quota_above(&bucket, key).await?;
+        if let Some(dir) = found(bucket.child(name).await)? {
+            let present = quota_of(&dir).await?;
+            let wider = wider(present, quota);
+            if wider != present && is_private_dir(dir.attr(), self.uid) {
+                dir.change_tree(Op::SetQuota(wider)).await?;
+            }
+            return Ok(());
+        }
 
         // It is the user's before it gets its name, because other requests use it at once.
         let temporary = format!("{TEMPORARY_PREFIX}-{:016x}", rand::random::<u64>()).into_bytes();
         let dir = bucket.make_dir_with_mode(&temporary, 0o700).await?;
         let steps = async {
             keep_no_history(&dir).await;
+            if quota != Quota::default() {
+                dir.change_tree(Op::SetQuota(quota)).await?;
+            }
             dir.set(SetAttr { uid: Some(self.uid), gid: Some(self.fs.cred().gid), ..SetAttr::default() })
                 .await?;
             bucket.rename(&temporary, name, Replacing::Nothing).await
@@ -116,7 +133,7 @@ impl<'s> Staging<'s> {
     }
 
     async fn try_create(&self, id: &str, record: &Record) -> FsResult<()> {
-        if let Err(error) = self.make_dir().await
+        if let Err(error) = self.make_dir(&record.key).await
             && error.code != ErrorCode::ErrorExists
         {
             return Err(error);
@@ -146,7 +163,7 @@ impl<'s> Staging<'s> {
     pub async fn all(&self) -> FsResult<Vec<(String, Inode)>> {
         let mut uploads = Vec::new();
         let Some(dir) = found(self.dir().await)? else { return Ok(uploads) };
-        for name in found(list_names(&dir, Kind::Dir).await)?.unwrap_or_default() {
+        for name in found(list_names(&dir, |entry| entry.kind() == Kind::Dir).await)?.unwrap_or_default() {
             let id = String::from_utf8_lossy(&name).into_owned();
             uploads.extend(self.find(&id).await?.map(|dir| (id, dir)));
         }
@@ -156,7 +173,7 @@ impl<'s> Staging<'s> {
     pub async fn remove(&self, id: &str) -> FsResult<()> {
         for _ in 0..ATTEMPTS {
             let Some(dir) = &self.find(id).await? else { return Ok(()) };
-            let parts = found(list_names(dir, Kind::File).await)?.unwrap_or_default();
+            let parts = found(list_names(dir, |entry| entry.kind() == Kind::File).await)?.unwrap_or_default();
             futures::stream::iter(parts)
                 .map(|part| async move { found(dir.unlink(&part).await) })
                 .buffer_unordered(PARALLEL_REMOVALS)
@@ -164,7 +181,7 @@ impl<'s> Staging<'s> {
                 .await?;
 
             match found(async { self.dir().await?.remove_dir(id.as_bytes()).await }.await) {
-                Err(error) if error.code == ErrorCode::ErrorNotEmpty => {}
+                Err(error) if error.code == ErrorCode::ErrorNotEmpty => self.empty(dir).await?,
                 removed => {
                     let _unless_in_use = self.remove_dir().await;
                     return removed.map(drop);
@@ -173,6 +190,38 @@ impl<'s> Staging<'s> {
         }
 
         Err(ErrorCode::ErrorBusy.into())
+    }
+
+    /// As the user, who may have moved a tree with other users' files here.
+    async fn empty(&self, dir: &Inode) -> FsResult<()> {
+        let user = Cred { uid: self.uid, gid: dir.attr().gid, groups: Vec::new() };
+        let fs = if self.fs.cred().uid == self.uid { self.fs.clone() } else { self.fs.as_user(user) };
+        let Some(dir) = found(fs.inode_by_number(InodeNo(dir.attr().ino)).await)? else { return Ok(()) };
+        TreeRemoval::new(&dir, self.name.as_bytes()).run(|failure| Err(failure.cause)).await
+    }
+
+    /// Removes what a mount has put beside the uploads, once it has not changed for so long.
+    pub async fn remove_strays(&self, seconds: u64) -> FsResult<()> {
+        let Some(staging) = found(self.dir().await)? else { return Ok(()) };
+        let is_stray =
+            |entry: &DirEntry| entry.kind() != Kind::Dir || !str::from_utf8(&entry.name).is_ok_and(is_id);
+
+        for name in found(list_names(&staging, is_stray).await)?.unwrap_or_default() {
+            let Some(stray) = found(staging.child(&name).await)? else { continue };
+            // A mount can set the modification time.
+            if !is_expired(self.fs, &Attr { mtime: stray.attr().ctime, ..*stray.attr() }, seconds) {
+                continue;
+            }
+
+            if stray.is_dir() {
+                self.empty(&stray).await?;
+                found(staging.remove_dir(&name).await)?;
+            } else {
+                found(staging.unlink(&name).await)?;
+            }
+            let _unless_in_use = self.remove_dir().await;
+        }
+        Ok(())
     }
 
     /// Removes the uploads that have not received a part for so long.
@@ -192,6 +241,31 @@ async fn keep_no_history(dir: &Inode) {
     for change in [Op::SetTrash(SetTrash { seconds: Some(0) }), Op::SetVersions(0)] {
         let _optional = dir.change_tree(change).await;
     }
+}
+
+async fn quota_of(dir: &Inode) -> FsResult<Quota> {
+    Ok(dir.query_tree(Topic::Usage).await?.usages.pop().and_then(|tree| tree.quota).unwrap_or_default())
+}
+
+/// The smallest limits of the directories between a bucket and a key.
+async fn quota_above(bucket: &Inode, key: &str) -> FsResult<Quota> {
+    let least = |one: Option<u64>, other| one.into_iter().chain(other).min();
+    let mut quota = Quota::default();
+    let mut parent = bucket.clone();
+
+    for name in key.split_inclusive('/').filter_map(|part| part.strip_suffix('/')) {
+        let Some(dir) = found(parent.child(name.as_bytes()).await)?.filter(Inode::is_dir) else { break };
+        let own = quota_of(&dir).await?;
+        quota = Quota { bytes: least(quota.bytes, own.bytes), files: least(quota.files, own.files) };
+        parent = dir;
+    }
+    Ok(quota)
+}
+
+/// Permits what either of them permits.
+fn wider(one: Quota, other: Quota) -> Quota {
+    let most = |one: Option<u64>, other: Option<u64>| Some(one?.max(other?));
+    Quota { bytes: most(one.bytes, other.bytes), files: most(one.files, other.files) }
 }
 
 /// Ids sort by age.
@@ -218,13 +292,13 @@ fn idle_time(upload: &Attr, now: SystemTime) -> Duration {
     now.duration_since(upload.mtime.unwrap_or_default().to_system()).unwrap_or_default()
 }
 
-async fn list_names(dir: &Inode, kind: Kind) -> FsResult<Vec<Bytes>> {
+async fn list_names(dir: &Inode, is_wanted: impl Fn(&DirEntry) -> bool) -> FsResult<Vec<Bytes>> {
     let mut names = Vec::new();
     let mut cookie = Some(0);
     while let Some(after) = cookie {
         let page = dir.entries(after).await?;
         cookie = page.entries.last().filter(|_| !page.end).map(|last| last.cookie);
-        names.extend(page.entries.into_iter().filter(|entry| entry.kind() == kind).map(|entry| entry.name));
+        names.extend(page.entries.into_iter().filter(&is_wanted).map(|entry| entry.name));
     }
     Ok(names)
 }
