@@ -161,6 +161,11 @@ impl Permissions {
         Self { mode, gid, has_acl }
     }
 
+    /// For a source whose own mode does not show who may read it.
+    pub fn new(mode: u32, gid: u32, has_acl: bool) -> Self {
+        Self { mode, gid, has_acl }
+    }
+
     /// Keeps the copy of a private file private.
     pub async fn restrict(self, copy: &Inode) -> FsResult<()> {
         let mode = self.restricted_mode(copy.attr());

@@ -72,9 +72,8 @@ impl Access {
             entries.extend(named.iter().map(|(&id, &perm)| AclEntry { tag, perm, id }));
         }
 
-        if !self.users.is_empty() || !self.groups.is_empty() {
-            let union = entries[1..].iter().fold(0, |union, entry| union | entry.perm);
-            entries.push(unnamed(Tag::Mask, mask.unwrap_or(union)));
+        if self.has_named_entries() {
+            entries.push(unnamed(Tag::Mask, mask.unwrap_or(self.mode() >> 3 & ALL)));
         }
         entries.push(unnamed(Tag::Other, self.other));
         entries.sort_by_key(|entry| entry.tag);
@@ -138,6 +137,16 @@ impl Access {
         self.group &= if is_same_group { limit.group } else { limit.other };
         self.other &= limit.other;
         self
+    }
+
+    /// The mode that [`Access::store`] sets.
+    pub fn mode(&self) -> u32 {
+        let mask = self.users.values().chain(self.groups.values()).fold(self.group, |all, one| all | one);
+        self.owner << 6 | mask << 3 | self.other
+    }
+
+    pub fn has_named_entries(&self) -> bool {
+        !self.users.is_empty() || !self.groups.is_empty()
     }
 
     /// Nobody may execute an object.

@@ -47,7 +47,10 @@ impl Source {
 
         let access = Access::load(inode).await?;
         let is_as_open = inode.attr().has_acl && (access.other & READ != 0 || access == *copy);
-        Ok(if is_as_open { None } else { Some(Permissions::of(inode)) })
+        if is_as_open {
+            return Ok(None);
+        }
+        Ok(Some(Permissions::new(access.mode(), inode.attr().gid, access.has_named_entries())))
     }
 
     pub fn version_header(&self) -> HeaderMap {
