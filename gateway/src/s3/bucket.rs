@@ -211,6 +211,11 @@ impl Bucket {
         self.dir.attr().uid
     }
 
+    /// Whether this user's grants on an object may open it to users whom the bucket keeps out.
+    pub fn may_be_shared_by(&self, uid: u32) -> bool {
+        uid == self.owner() || uid == 0
+    }
+
     /// Fails if they have changed since the bucket was loaded.
     pub async fn replace_settings(&self, settings: &Settings) -> Result<()> {
         if settings.0.is_empty() {

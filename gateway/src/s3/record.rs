@@ -4,7 +4,6 @@
 //! A mount changes a file without knowing of its record. Whatever describes the data is therefore stored with
 //! the file's size and modification time, and is ignored once they differ. Headers and tags stay.
 
-use super::acl::Sharing;
 use super::errors::{Result, refuse};
 use crate::attributes::Attributes;
 use crate::files::{self, Draft};
@@ -55,8 +54,6 @@ pub struct Record {
     /// S3 has set the file's ACL, which therefore ends with the object.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub granted: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub sharing: Option<Sharing>,
     /// The versions of `dfs set --versions` that S3 shows under another id, or as deleted if that is empty.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub version_ids: BTreeMap<String, String>,

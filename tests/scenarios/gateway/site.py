@@ -23,11 +23,12 @@ from harness.settings import write_settings
 HOSTILE = "<img src=x onerror=alert(1)>"
 
 
-def start_site(sandbox, chunkds=1, options=()):
+def start_site(sandbox, chunkds=1, options=(), settings=None):
     # The clients read their settings from the home directory, and name files in the locale's encoding.
     os.environ.update(HOME=str(sandbox.work), AWS_DEFAULT_REGION="us-east-1", LC_ALL="C.UTF-8")
     # A killed gateway's leases last as long as its session.
-    site = LocalCluster(sandbox, {"session_ttl_s": 7}, gateway=True).up("--chunkds", chunkds, *options)
+    settings = {"session_ttl_s": 7} | (settings or {})
+    site = LocalCluster(sandbox, settings, gateway=True).up("--chunkds", chunkds, *options)
     sandbox.cleanup.callback(site.down, "--force")
     return site
 

@@ -8,6 +8,8 @@ from harness.basics import run
 
 from .site import Bucket, User, fails, further_gateway, request
 
+AS_BEN = ["setpriv", "--reuid=1002", "--regid=2000", "--clear-groups"]
+
 
 def mode(path):
     return path.stat().st_mode & 0o777
@@ -166,8 +168,8 @@ def eve(site):
 
 def readable_by_ben(directory):
     """The contents that a mount shows him below a directory."""
-    as_ben = ["setpriv", "--reuid=1002", "--regid=2000", "--clear-groups", "cat"]
-    return {run(*as_ben, path, check=False).stdout for path in directory.rglob("*") if path.is_file()} - {""}
+    files = [path for path in directory.rglob("*") if path.is_file()]
+    return {run(*AS_BEN, "cat", path, check=False).stdout for path in files} - {""}
 
 
 def move_in(bucket, name, mode, uid=1001):

@@ -94,16 +94,18 @@ impl Store<'_> {
 
         let old = Access::load(top).await?;
         let new = Access::of_mode(0o700).with_grants(grants, top.attr());
+        self.keep_unrecorded_grants(bucket, &old).await?;
+
         let admits_more = grants.0.keys().any(|grantee| !old.lets_search(*grantee, top));
         if admits_more {
-            self.check_files_closable(top).await?;
+            self.check_files_closable(bucket).await?;
         }
 
         // Below the bucket first: a repeated request recognises those directories by the bucket's old ACL.
         manage(top).await?;
         self.update_dirs(top, &old, &new).await?;
         if !grants.0.is_empty() {
-            self.close_files(top, admits_more).await?;
+            self.close_files(bucket, admits_more).await?;
         }
         Ok(new.store(top).await?)
     }

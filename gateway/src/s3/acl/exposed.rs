@@ -3,27 +3,24 @@
 
 use super::grants::{READ, WRITE};
 use super::posix::Access;
+use super::trusted::Place;
 use crate::files::{FILE_MODE, found};
 use crate::s3::Store;
-use crate::s3::bucket::ARCHIVE_NAME;
+use crate::s3::bucket::{ARCHIVE_NAME, Bucket};
 use crate::s3::errors::{Result, refuse};
-use crate::s3::record::Record;
 use crate::sorted_dirs::{PARALLEL, View, children};
 use dfs_client::{ErrorCode, FsResult, Inode};
+use dfs_proto::posix::attr::FLAG_IMMUTABLE;
 use futures::future::try_join_all;
 
 /// The bucket's files, and its versions.
-async fn trees_of(bucket: &Inode) -> FsResult<Vec<(Inode, View)>> {
-    let mut trees = vec![(bucket.clone(), View::Files)];
-    trees.extend(found(bucket.child(ARCHIVE_NAME).await)?.map(|top| (top, View::Archive)));
-    Ok(trees)
-}
+const BOTH_TREES: &[View] = &[View::Files, View::Archive];
 
 impl Store<'_> {
     /// Only its owner can make a file private.
-    pub(super) async fn check_files_closable(&self, bucket: &Inode) -> Result<()> {
-        let check = |file: Inode, _| async move {
-            if !self.owns(&file) && found(self.exposure(&file).await)?.flatten().is_some() {
+    pub(super) async fn check_files_closable(&self, bucket: &Bucket) -> Result<()> {
+        let check = |file: Inode, place, _| async move {
+            if !self.owns(&file) && found(self.exposure(&file, &place).await)?.flatten().is_some() {
                 let uid = file.attr().uid;
                 refuse!(
                     AccessDenied,
@@ -32,71 +29,94 @@ impl Store<'_> {
             }
             Ok(())
         };
-        self.walk(trees_of(bucket).await?, check).await
+        self.walk(bucket, BOTH_TREES, check).await
     }
 
     /// Makes the user's files and versions private. Unless the grant `admits_more` users to the bucket, those
     /// whose permissions somebody has chosen keep them.
-    pub(super) async fn close_files(&self, bucket: &Inode, admits_more: bool) -> Result<()> {
-        let close = |file: Inode, view| async move {
-            let Some(access) = found(self.exposure(&file).await)?.flatten() else { return Ok(()) };
-            if self.owns(&file) && (admits_more || access == Access::of_mode(FILE_MODE)) {
-                let closed = Access { group: 0, other: 0, ..access };
+    pub(super) async fn close_files(&self, bucket: &Bucket, admits_more: bool) -> Result<()> {
+        let close = |file: Inode, place, view| async move {
+            let Some(closed) = found(self.exposure(&file, &place).await)?.flatten() else { return Ok(()) };
+            let is_usual = found(Access::load(&file).await)? == Some(Access::of_mode(FILE_MODE));
+            if self.owns(&file) && (admits_more || is_usual) {
                 let is_twin = view == View::Archive;
-                found(if is_twin { closed.store_sealed(&file).await } else { closed.store(&file).await })?;
+                found(if is_twin {
+                    self.protect_twin(&file, &closed).await
+                } else {
+                    closed.store(&file).await
+                })?;
             }
             Ok(())
         };
-        self.walk(trees_of(bucket).await?, close).await
+        self.walk(bucket, BOTH_TREES, close).await
     }
 
-    /// Seals the twins that release 0.3.0 has left open to mounts. Their owners may be other users.
-    pub async fn seal_twins(&self, archive: Inode) -> Result<()> {
-        let seal = |file: Inode, _| async move {
-            if file.attr().mode & (READ << 3 | READ) != 0 && file.attr().nlink == 1 {
-                let steps = async {
-                    Access::load(&file)
-                        .await?
-                        .store_sealed(&self.gateway.tenants.own_inode(&file).await?)
-                        .await
-                };
-                found(steps.await)?;
+    /// Seals the twins that were written below feature level 8, and so are open to mounts. Their owners may be
+    /// other users.
+    pub async fn seal_twins(&self, bucket: &Bucket) -> Result<()> {
+        let seal = |file: Inode, place: Place| async move {
+            let attr = file.attr();
+            if attr.mode & 0o077 == 0 || attr.nlink != 1 {
+                return Ok(());
             }
-            Ok(())
+
+            // A locked twin can get no attribute, and cannot be moved either.
+            if attr.flags & FLAG_IMMUTABLE == 0 && self.trusted_record(&file).await?.is_none() {
+                let grants = self.grants_of(&file, &place).await?;
+                self.record_grants(&file, place, &grants).await?;
+            }
+            if attr.mode & (READ << 3 | READ) == 0 {
+                return Ok(());
+            }
+            let access = Access::load(&file).await?;
+            self.protect_twin(&self.gateway.tenants.own_inode(&file).await?, &access).await
         };
-        self.walk(vec![(archive, View::Archive)], seal).await
+        let visit = |file, place, _| async move { Ok(found(seal(file, place).await).map(drop)?) };
+        self.walk(bucket, &[View::Archive], visit).await
     }
 
-    /// The permissions of a file that is open to its group or to others, although S3 has not granted that.
-    async fn exposure(&self, file: &Inode) -> FsResult<Option<Access>> {
+    /// For a file that gives its group or others more than S3 has granted: its permissions without that.
+    async fn exposure(&self, file: &Inode, place: &Place) -> FsResult<Option<Access>> {
         let access = Access::load(file).await?;
         if (access.group | access.other) & (READ | WRITE) == 0 {
             return Ok(None);
         }
 
-        let tenants = &self.gateway.tenants;
-        let record = Record::load(&tenants.own_inode(file).await?, &tenants.own_attributes).await?;
-        Ok(if record.granted { None } else { Some(access) })
+        let grants = self.grants_of(file, place).await?;
+        let allowed = Access { group: 0, other: 0, ..access.clone() }.with_grants(&grants, file.attr());
+        let closed = access.clone().within(&allowed, true);
+        Ok(if closed == access { None } else { Some(closed) })
     }
 
-    /// Visits the files of these trees, except those in private directories.
-    async fn walk<F: Future<Output = Result<()>> + Send>(
+    /// Visits the files of a bucket's trees, except those in private directories.
+    pub(super) async fn walk<F: Future<Output = Result<()>> + Send>(
         &self,
-        mut pending: Vec<(Inode, View)>,
-        visit: impl Fn(Inode, View) -> F + Sync,
+        bucket: &Bucket,
+        trees: &[View],
+        visit: impl Fn(Inode, Place, View) -> F + Sync,
     ) -> Result<()> {
-        while let Some((dir, view)) = pending.pop() {
+        let mut pending = Vec::new();
+        for &view in trees {
+            if view != View::Archive {
+                pending.push((bucket.dir.clone(), Vec::new(), view));
+            } else if let Some(top) = found(bucket.dir.child(ARCHIVE_NAME).await)? {
+                pending.push((top, [ARCHIVE_NAME, b"/"].concat(), view));
+            }
+        }
+
+        while let Some((dir, prefix, view)) = pending.pop() {
             let names = match found(self.tenant.dirs.view(&dir, view).await) {
                 Err(error) if error.code == ErrorCode::ErrorAccess => continue,
                 names => names?.unwrap_or_default(),
             };
             for batch in names.chunks(PARALLEL) {
                 let mut visits = Vec::new();
-                for (_, entry) in children(&dir, batch.to_vec()).await? {
+                for (name, entry) in children(&dir, batch.to_vec()).await? {
+                    let path = [prefix.as_slice(), &name].concat();
                     if !entry.is_dir() {
-                        visits.push(visit(entry, view));
+                        visits.push(visit(entry, Place::new(bucket, path), view));
                     } else if entry.attr().mode & 0o077 != 0 {
-                        pending.push((entry, view));
+                        pending.push((entry, [path.as_slice(), b"/"].concat(), view));
                     }
                 }
                 try_join_all(visits).await?;

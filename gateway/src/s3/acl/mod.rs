@@ -8,11 +8,12 @@ mod grants;
 mod posix;
 mod public;
 mod sharing;
+mod trusted;
 mod users;
 
-pub use grants::{READ, WRITE};
+pub use grants::{Grants, READ, WRITE};
 pub use posix::{ALL, Access, SEARCH};
-pub use sharing::Sharing;
+pub use trusted::Place;
 pub use users::Users;
 
 use super::Store;
@@ -25,7 +26,7 @@ use crate::files::Draft;
 use crate::http::text_header;
 use dfs_client::Inode;
 use directories::Management;
-use grants::{Grantee, Grants};
+use grants::Grantee;
 use hyper::HeaderMap;
 use s3s::{S3Request, S3Response, dto};
 
@@ -226,32 +227,32 @@ impl Store<'_> {
             // An ACL of its own would govern the keys below it.
             refuse!(NotImplemented, "A key that ends with '/' has the ACL of its bucket.");
         }
-        slot.check_reachable(&request.grants).await?;
+        slot.check_reachable(first.attr().uid, &request.grants).await?;
 
         // A document lists all grants, also those that came from the default ACL.
         let mut base = private();
         if document.is_none() && !request.is_private {
             base = slot.default_access().await?.unwrap_or(base).within(&Access::load(first).await?, true);
         }
-        let sharing = slot.sharing(&request.grants);
-        let granted =
-            |object: &Object| Record { granted: true, sharing: sharing.clone(), ..object.record.clone() };
+        let granted = |object: &Object| Record { granted: true, ..object.record.clone() };
 
-        if let Some(twin) = &copies.twin {
+        if let Some((twin, place)) = copies.twin.as_ref().zip(copies.twin_place.clone()) {
             let is_closed = slot.is_behind_closed_dir().await?;
             let access = if is_closed {
                 private()
             } else {
                 base.clone().with_grants(&request.grants, twin.inode.attr())
             };
-            access.store_sealed(&twin.inode).await?;
+            self.protect_twin(&twin.inode, &access).await?;
             if !twin.is_locked() {
+                self.record_grants(&twin.inode, place, &request.grants).await?;
                 granted(twin).store(&twin.inode).await?;
             }
         }
         if let Some(visible) = &copies.visible {
             base.with_grants(&request.grants, visible.inode.attr()).store(&visible.inode).await?;
             granted(visible).store(&visible.inode).await?;
+            self.record_grants(&visible.inode, slot.file_place(), &request.grants).await?;
         }
         Ok(S3Response::new(dto::PutObjectAclOutput::default()))
     }
@@ -274,7 +275,7 @@ impl Slot<'_> {
             return Ok(());
         }
         if !self.is_dir() {
-            return self.check_reachable(&request.grants).await;
+            return self.check_reachable(self.store.uid(), &request.grants).await;
         }
 
         // An ACL of its own would govern the keys below it.
@@ -284,7 +285,7 @@ impl Slot<'_> {
         Ok(())
     }
 
-    /// Gives a draft its owner and its permissions. Returns its grants from S3.
+    /// Gives a draft its owner and its permissions. Returns whether it has grants from S3.
     ///
     /// As on a mount, replacing a file needs the permission to write it, and keeps its permissions. In a
     /// managed bucket the bucket's ACL decides, and no object inherits permissions.
@@ -293,10 +294,10 @@ impl Slot<'_> {
         draft: &Draft,
         old: Option<&Object>,
         request: &AclRequest,
-    ) -> Result<Option<Sharing>> {
+    ) -> Result<bool> {
         self.check_acl(request).await?;
         if self.is_dir() {
-            return Ok(None);
+            return Ok(false);
         }
 
         // The upload may have begun before the bucket got its ACL.
@@ -304,7 +305,7 @@ impl Slot<'_> {
         let is_managed =
             (has_usual_mode || old.is_some()) && Management::of(&self.bucket.dir).await?.is_managed();
         let resets_acl = request.is_deliberate || is_managed;
-        let mut narrows_acl = request.is_given;
+        let mut ends_grants = false;
 
         if let Some(old) = old {
             let is_plainly_writable = self.store.owns(&old.inode) && old.inode.attr().mode >> 6 & WRITE != 0;
@@ -312,23 +313,53 @@ impl Slot<'_> {
                 old.inode.check_writable().await?;
             }
             draft.file.inode().await?.inherit(&old.inode).await?;
-
-            // An upload by another protocol keeps the ACL, and loses the record.
-            narrows_acl |= old.record.granted || Access::load(&old.inode).await?.anonymous() != 0;
+            ends_grants = !resets_acl && self.ends_grants(old, request).await?;
         }
         if request.is_private {
             private().store(&draft.file.inode().await?).await?;
-            return Ok(None);
+            return Ok(false);
         }
-        if !resets_acl && !narrows_acl {
-            return Ok(None);
+        if !resets_acl && !ends_grants && !request.is_given {
+            return Ok(false);
         }
 
+        // A file that root replaces keeps its owner.
         let file = draft.file.inode().await?;
-        let default = self.default_access().await?.unwrap_or_else(private);
-        let base = if resets_acl { default } else { default.within(&Access::load(&file).await?, true) };
+        if request.is_deliberate && file.attr().uid != self.store.uid() {
+            self.check_reachable(file.attr().uid, &request.grants).await?;
+        }
+
+        let base = match self.default_access().await? {
+            default if resets_acl => default.unwrap_or_else(private),
+            Some(default) => default.within(&Access::load(&file).await?, true),
+            None if ends_grants => private(),
+            None => Access::load(&file).await?,
+        };
         base.with_grants(&request.grants, file.attr()).store(&file).await?;
-        Ok(self.sharing(&request.grants))
+        if request.grants.0.is_empty() {
+            return Ok(false);
+        }
+
+        draft.sync().await?;
+        self.store.record_grants(&file, self.file_place(), &request.grants).await?;
+        Ok(true)
+    }
+
+    /// Whether the object that a request replaces has an ACL from S3, which the request does not repeat.
+    async fn ends_grants(&self, old: &Object, request: &AclRequest) -> Result<bool> {
+        // An upload by another protocol keeps the ACL, and loses the records.
+        if Access::load(&old.inode).await?.anonymous() != 0 {
+            return Ok(true);
+        }
+        // A grantee who may write the file could have cleared the flag.
+        if !old.record.granted && old.inode.attr().mode & (WRITE << 3 | WRITE) == 0 {
+            return Ok(false);
+        }
+
+        Ok(match self.store.trusted_record(&old.inode).await? {
+            Some(record) => !request.is_given || record.grants_at(&self.file_place()) != request.grants,
+            None => old.record.granted,
+        })
     }
 }
 

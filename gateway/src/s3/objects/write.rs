@@ -325,13 +325,12 @@ impl Slot<'_> {
         version: String,
     ) -> Result<(Inode, Object)> {
         let dir = self.make_dirs().await?;
-        let sharing = self.set_permissions(&new.draft, old, &options.acl).await?;
+        let granted = self.set_permissions(&new.draft, old, &options.acl).await?;
 
         let content =
             Content { version, place: self.place(), encrypted: options.is_encrypted, ..new.content.clone() };
         let record = Record {
-            granted: sharing.is_some(),
-            sharing,
+            granted,
             content: Some(content),
             version_ids: old.map(|old| old.record.version_ids.clone()).unwrap_or_default(),
             ..new.record.clone()

@@ -7,15 +7,32 @@
 use super::history::History;
 use super::label::Label;
 use crate::files::found;
-use crate::s3::acl::{Access, READ};
+use crate::s3::Store;
+use crate::s3::acl::{Access, Grants, READ};
 use crate::s3::errors::Result;
 use crate::s3::object::Object;
 use crate::s3::slot::Slot;
-use dfs_client::{Cred, Inode, InodeNo};
+use dfs_client::{Cred, FsResult, Inode, InodeNo};
+use dfs_proto::FeatureLevel;
+
+/// Narrowing ends after this many of the owner's newest twins that need none, so that a put does not visit all
+/// versions. When each of them was replaced, the ones before it were examined in turn.
+const UNCHANGED_TWINS_MAX: usize = 16;
+
+impl Store<'_> {
+    /// Sets a twin's permissions. Below level 8 they are not sealed, because a gateway of release 0.3.0 would
+    /// refuse the version to all other users.
+    pub async fn protect_twin(&self, twin: &Inode, access: &Access) -> FsResult<()> {
+        if self.fs.feature_level() < FeatureLevel::V8 {
+            return access.store(twin).await;
+        }
+        access.store_sealed(twin).await
+    }
+}
 
 impl Slot<'_> {
     /// Loads a twin, with its record if its sealed permissions let the caller read.
-    pub(super) async fn load_twin(&self, file: Inode) -> Result<Option<Object>> {
+    pub(super) async fn load_twin(&self, file: Inode, label: Label) -> Result<Option<Object>> {
         let store = self.store;
         let attributes = &store.tenant.attributes;
         if store.owns(&file) || !file.attr().has_acl {
@@ -23,7 +40,10 @@ impl Slot<'_> {
         }
 
         let Some(access) = found(Access::load(&file).await)? else { return Ok(None) };
-        if !access.permits(store.fs.cred(), file.attr(), READ) {
+        // Any writer of the bucket can move a twin to a key whose file it may read.
+        let record = found(store.trusted_record(&file).await)?.flatten();
+        let has_moved = record.is_some_and(|record| !record.is_at(&self.twin_place(label)));
+        if has_moved || !access.permits(store.fs.cred(), file.attr(), READ) {
             return Ok(Object::load(file, attributes).await?);
         }
 
@@ -41,7 +61,16 @@ impl Slot<'_> {
         Ok(Some(object.read_through(reader)))
     }
 
-    /// Another user's version needs the permission to read the key's file too, unless it has an ACL of its own.
+    /// The grants that outlast a `chmod` of the key's file. The latest version is that file, and so has none.
+    async fn own_grants(&self, history: &History, label: Label, twin: &Inode) -> FsResult<Grants> {
+        if history.labels.current.is_some_and(|current| current.is_same(label)) {
+            return Ok(Grants::default());
+        }
+        self.store.grants_of(twin, &self.twin_place(label)).await
+    }
+
+    /// Another user's version needs the permission to read the key's file too, unless S3 has granted it to the
+    /// caller.
     pub(super) async fn check_file_readable(
         &self,
         history: &History,
@@ -51,10 +80,15 @@ impl Slot<'_> {
         let Some(current) = history.current.as_ref().filter(|current| current.inode.is_file()) else {
             return Ok(());
         };
-        let has_own_acl = twin.record.granted && history.labels.current != Some(label);
         // No writer may hide a locked version behind a private file.
         let is_protected = self.bucket.has_object_lock() && current.inode.attr().uid != twin.inode.attr().uid;
-        if !self.store.owns(&twin.inode) && !has_own_acl && !is_protected {
+        if self.store.owns(&twin.inode) || is_protected {
+            return Ok(());
+        }
+
+        let attr = twin.inode.attr();
+        let grants = self.own_grants(history, label, &twin.inode).await?;
+        if !Access::of_mode(0o600).with_grants(&grants, attr).permits(self.store.fs.cred(), attr, READ) {
             found(current.inode.read().await)?;
         }
         Ok(())
@@ -75,29 +109,59 @@ impl Slot<'_> {
             return Ok(());
         }
 
-        let tenants = &self.store.gateway.tenants;
-        let versions = history.labels.archived.iter().filter(|label| !label.is_marker);
-        for (at, &label) in versions.enumerate() {
-            let Some(twin) = self.archived(history, label).await? else { continue };
-            let attr = twin.inode.attr();
-            let has_own_acl = twin.record.granted && history.labels.current != Some(label);
+        let Some(dir) = &history.dir else { return Ok(()) };
+        let mut unchanged = 0;
+        let mut has_narrowed = false;
+        for &label in history.labels.archived.iter().filter(|label| !label.is_marker) {
+            let twin = found(dir.child(&self.version_name(label)).await)?;
+            let Some(twin) = twin.filter(|twin| twin.is_file() && twin.attr().uid == file.attr().uid) else {
+                continue;
+            };
 
-            let mut is_narrowed = false;
-            if attr.uid == file.attr().uid && attr.mode & 0o077 != 0 && !has_own_acl {
-                let old = Access::load(&twin.inode).await?;
-                let limit = self.access_for_twin(file).await?;
-                let new = old.clone().within(&limit, attr.gid == file.attr().gid);
-                is_narrowed = new != old;
-                if is_narrowed {
-                    new.store_sealed(&tenants.own_inode(&twin.inode).await?).await?;
-                }
+            match self.narrow_twin(history, label, &twin, file).await? {
+                Narrowing::Done => has_narrowed = true,
+                Narrowing::Followed if !has_narrowed => break,
+                Narrowing::Followed | Narrowing::Needless => unchanged += 1,
             }
-
-            // The older ones have followed each earlier change already.
-            if at == 0 && !is_narrowed {
+            if !has_narrowed && unchanged == UNCHANGED_TWINS_MAX {
                 break;
             }
         }
         Ok(())
     }
+
+    async fn narrow_twin(
+        &self,
+        history: &History,
+        label: Label,
+        twin: &Inode,
+        file: &Inode,
+    ) -> Result<Narrowing> {
+        let attr = twin.attr();
+        if attr.mode & 0o077 == 0 {
+            return Ok(Narrowing::Needless);
+        }
+        let Some(old) = found(Access::load(twin).await)? else { return Ok(Narrowing::Needless) };
+
+        let grants = found(self.own_grants(history, label, twin).await)?.unwrap_or_default();
+        let left = old.clone().within(&self.access_for_twin(file).await?, attr.gid == file.attr().gid);
+        let new = old.clone().within(&left.with_grants(&grants, attr), true);
+        if new != old {
+            let twin = self.store.gateway.tenants.own_inode(twin).await?;
+            self.store.protect_twin(&twin, &new).await?;
+            return Ok(Narrowing::Done);
+        }
+
+        // An ACL that S3 has set says nothing about the versions before it.
+        let is_latest = history.labels.current.is_some_and(|current| current.is_same(label));
+        Ok(if is_latest || !grants.0.is_empty() { Narrowing::Needless } else { Narrowing::Followed })
+    }
+}
+
+/// What a twin has needed to permit no more than the key's file.
+enum Narrowing {
+    Done,
+    Needless,
+    /// Nothing, although it is open and has been replaced. The older ones have followed the same changes.
+    Followed,
 }

@@ -4,9 +4,10 @@
 //! the directories below it admit all. A bucket's permissions can change through a mount, so each use compares
 //! them, and the gateway corrects the top on its own account.
 
+use super::label::Label;
 use crate::files::found;
 use crate::s3::Store;
-use crate::s3::acl::{ALL, Access, SEARCH, WRITE};
+use crate::s3::acl::{ALL, Access, Place, SEARCH, WRITE};
 use crate::s3::bucket::{ARCHIVE_NAME, Bucket, Versioning};
 use crate::s3::errors::{Result, refuse};
 use crate::s3::slot::Slot;
@@ -117,6 +118,11 @@ impl Store<'_> {
 impl Slot<'_> {
     fn key_parts(&self) -> impl DoubleEndedIterator<Item = &[u8]> {
         self.key.split_terminator('/').map(str::as_bytes)
+    }
+
+    pub(super) fn twin_place(&self, label: Label) -> Place {
+        let key = self.key.trim_end_matches('/').as_bytes();
+        Place::new(self.bucket, [ARCHIVE_NAME, key, &self.version_name(label)].join(&b'/'))
     }
 
     /// The directories from the archive's top to the key's own. It is shorter if they do not all exist.

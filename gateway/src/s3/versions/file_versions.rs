@@ -19,6 +19,7 @@ use crate::s3::object::Object;
 use crate::s3::record::{Record, state};
 use crate::s3::slot::Slot;
 use dfs_client::{Attr, ErrorCode, FsError, FsResult, Inode, Replacing};
+use dfs_proto::FeatureLevel;
 use std::collections::{BTreeMap, HashSet};
 
 /// See [`Record::version_ids`].
@@ -70,6 +71,14 @@ impl Slot<'_> {
             );
         }
 
+        // A gateway of release 0.3.0 would show the version again.
+        if self.store.fs.feature_level() < FeatureLevel::V8 {
+            refuse!(
+                NotImplemented,
+                "Deleting a version from `dfs set --versions` needs feature level 8: run `dfs cluster upgrade`."
+            );
+        }
+
         // Without the permission to read the record, the rest of it would be lost.
         live.inode.read().await?;
         live.inode.check_writable().await?;
@@ -110,6 +119,7 @@ impl Slot<'_> {
         let copy = draft.file.inode().await?;
         let is_same_group = copy.attr().gid == inode.attr().gid;
         Access::load(&copy).await?.within(&Access::load(inode).await?, is_same_group).store(&copy).await?;
+        self.carry_grants(&version, &self.file_place(), &draft).await?;
 
         let dir = self.make_dirs().await?;
         let mut placement = Placement::new(&draft);

@@ -98,6 +98,11 @@ impl Labels {
         }
     }
 
+    /// The label in the name of a version's twin, which may have another time.
+    pub(super) fn as_archived(&self, label: Label) -> Label {
+        self.find_archived(label).copied().unwrap_or(label)
+    }
+
     /// A new version follows all others, also if the clocks disagree.
     pub fn next(&self, now_ns: u64, is_marker: bool, is_null: bool) -> Label {
         let time_ns = now_ns.max(time_after(self.current.as_ref())).max(time_after(self.archived.first()));
@@ -172,7 +177,7 @@ impl Slot<'_> {
     async fn read_null(&self, dir: &Inode) -> Result<Option<(Inode, Label)>> {
         let unknown = Label { is_null: true, ..Label::default() };
         let Some(file) = found(dir.child(&self.version_name(unknown)).await)? else { return Ok(None) };
-        let Some(object) = self.load_twin(file).await? else { return Ok(None) };
+        let Some(object) = self.load_twin(file, unknown).await? else { return Ok(None) };
 
         // The user may not be able to read its record.
         let time_ns = nanos(object.mtime().unwrap_or_default());
@@ -195,20 +200,22 @@ impl Slot<'_> {
     pub async fn archived(&self, history: &History, label: Label) -> Result<Option<Object>> {
         let stored = history.labels.find_archived(label);
         match (&history.dir, stored) {
-            (Some(_), Some(stored)) if stored.is_null => self.load_archived(history.null.clone()).await,
+            (Some(_), Some(stored)) if stored.is_null => {
+                self.load_archived(history.null.clone(), *stored).await
+            }
             (Some(dir), Some(stored)) => self.archived_in(dir, *stored).await,
             _ => Ok(None),
         }
     }
 
     pub(super) async fn archived_in(&self, dir: &Inode, label: Label) -> Result<Option<Object>> {
-        self.load_archived(found(dir.child(&self.version_name(label)).await)?).await
+        self.load_archived(found(dir.child(&self.version_name(label)).await)?, label).await
     }
 
     /// A locked file's record cannot change, so later tags are an attribute of their own.
-    async fn load_archived(&self, file: Option<Inode>) -> Result<Option<Object>> {
+    async fn load_archived(&self, file: Option<Inode>, label: Label) -> Result<Option<Object>> {
         let Some(file) = file.filter(Inode::is_file) else { return Ok(None) };
-        let Some(mut object) = self.load_twin(file).await? else { return Ok(None) };
+        let Some(mut object) = self.load_twin(file, label).await? else { return Ok(None) };
 
         let attributes = if object.is_in_session() {
             &self.store.tenant.attributes

@@ -21,6 +21,7 @@ pub use archive::correct_archive;
 pub use history::{History, stored_label};
 
 use super::Store;
+use super::acl::Place;
 use super::bucket::{Bucket, Versioning};
 use super::errors::{Error, Result, custom, refuse};
 use super::object::Object;
@@ -57,6 +58,7 @@ pub struct Copies {
     pub id: Option<String>,
     pub visible: Option<Object>,
     pub twin: Option<Object>,
+    pub twin_place: Option<Place>,
 }
 
 impl Copies {
@@ -215,16 +217,22 @@ impl Store<'_> {
         let slot = self.slot(bucket, key)?;
         let history = if selected.label.is_some() { unless_denied(slot.history().await)? } else { None };
         let (Some(history), Some(label)) = (history, selected.label) else {
-            return Ok(Copies { id: selected.id, visible: Some(selected.object), twin: None });
+            return Ok(Copies {
+                id: selected.id,
+                visible: Some(selected.object),
+                twin: None,
+                twin_place: None,
+            });
         };
 
         let twin = slot.archived(&history, label).await?;
+        let twin_place = Some(slot.twin_place(history.labels.as_archived(label)));
         let visible =
             history.current.filter(|_| history.labels.current.is_some_and(|current| current.is_same(label)));
         if twin.is_none() && visible.is_none() {
             return Err(no_such_version());
         }
-        Ok(Copies { id: selected.id, visible, twin })
+        Ok(Copies { id: selected.id, visible, twin, twin_place })
     }
 
     pub async fn get_bucket_versioning(
@@ -277,6 +285,8 @@ impl Store<'_> {
 
         self.configure_if(name, Some(&dto::VersioningConfiguration { mfa_delete: None, status }), check)
             .await?;
-        self.seal_twins(self.ensure_archive(&self.bucket(name).await?).await?).await
+        let bucket = self.bucket(name).await?;
+        self.ensure_archive(&bucket).await?;
+        self.seal_twins(&bucket).await
     }
 }

@@ -159,7 +159,7 @@ impl Slot<'_> {
         let (Some(dir), Some(twin)) = (&history.dir, self.archived(history, label).await?) else {
             return Ok(());
         };
-        let name = self.version_name(history.labels.find_archived(label).copied().unwrap_or(label));
+        let name = self.version_name(history.labels.as_archived(label));
 
         if bypasses {
             let lock = twin.readable().object_lock().await?;
@@ -232,6 +232,8 @@ impl Slot<'_> {
 
         let dir = self.make_dirs().await?;
         let (draft, record) = self.duplicate(&twin, label).await?;
+        self.carry_grants(&twin, &self.twin_place(history.labels.as_archived(label)), &draft).await?;
+
         let replacing =
             history.current.as_ref().map_or(Replacing::Nothing, |old| Replacing::Unchanged(&old.inode));
 

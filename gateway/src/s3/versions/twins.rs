@@ -4,7 +4,7 @@ use super::history::History;
 use super::label::Label;
 use crate::files::{Draft, found};
 use crate::placement::Placement;
-use crate::s3::acl::{Access, SEARCH};
+use crate::s3::acl::{Access, Grants, SEARCH};
 use crate::s3::errors::Result;
 use crate::s3::object::Object;
 use crate::s3::record::{Content, Record};
@@ -54,11 +54,19 @@ impl Slot<'_> {
     pub async fn make_twin(&self, source: &Object, label: Label, lock: Option<ChangeLock>) -> Result<Twin> {
         let (draft, _) = self.duplicate(source, label).await?;
         let file = draft.file.inode().await?;
-        if file.attr().mode & 0o077 != 0 {
-            self.access_for_twin(&file).await?.store_sealed(&file).await?;
+        let is_open = file.attr().mode & 0o077 != 0;
+        if is_open {
+            self.store.protect_twin(&file, &self.access_for_twin(&file).await?).await?;
         }
-
         draft.sync().await?;
+
+        if is_open {
+            let mut grants = Grants::default();
+            if source.record.granted && source.inode.attr().uid == file.attr().uid {
+                grants = self.store.grants_of(&source.inode, &self.file_place()).await?;
+            }
+            self.store.record_grants(&file, self.twin_place(label), &grants).await?;
+        }
         if let Some(lock) = lock {
             file.change_object_lock(lock).await?;
         }
