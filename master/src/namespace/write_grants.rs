@@ -91,7 +91,7 @@ impl Effects {
         if let (Some(dir), Some(Body::Tree(_))) = (self.sets_quota, &answer.body) {
             quotas::quota_changed(&link.namespace, dir);
         }
-        if self.moves_identities {
+        if self.moves_identities && matches!(answer.body, Some(Body::Tree(_))) {
             end_outdated_sessions(&link.namespace);
         }
     }
