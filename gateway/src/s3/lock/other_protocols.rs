@@ -11,7 +11,7 @@ use crate::s3::{Store, key};
 use crate::tenants::Tenant;
 use dfs_client::tree::Walk;
 use dfs_client::v1::ChangeLock;
-use dfs_client::{Inode, InodeNo};
+use dfs_client::{ErrorCode, Inode, InodeNo};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use hyper::StatusCode;
@@ -97,10 +97,18 @@ impl Store<'_> {
 
     /// An identity whose root is inside a bucket cannot reach the archive, where the locks are.
     async fn refuse_bucket_above_root(&self) -> Result<(), Failure> {
-        let root = identities::root_of(&self.tenant.delegation.identity);
-        let whole = self.gateway.tenants.own_fs().await?;
+        let tenants = &self.gateway.tenants;
+        let identity = &self.tenant.delegation.identity;
+        let whole = tenants.own_fs().await?;
 
-        let mut dir = whole.inode_by_number(root).await?;
+        let mut dir = match whole.inode_by_number(identities::root_of(identity)).await {
+            // A restore has given the identity another root since its last confirmation.
+            Err(error) if error.code == ErrorCode::ErrorStale => {
+                let current = tenants.admin.delegate(identity.id).await?.identity;
+                whole.inode_by_number(identities::root_of(&current)).await?
+            }
+            root => root?,
+        };
         while dir.attr().ino != InodeNo::ROOT.get() {
             dir = whole.inode_by_number(InodeNo(dir.attr().parent)).await?;
             if self.retaining_bucket(dir.clone()).await?.is_some() {
