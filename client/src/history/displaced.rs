@@ -1,6 +1,7 @@
 //! Finds what the restore of a snapshot would remove or replace, before it changes anything.
 
 use super::forecast::Forecast;
+use super::originals::Originals;
 use super::snapshot::{Comparison, Pair};
 use super::{History, NewFiles, RestoreOptions, Target, is_dir};
 use dfs_proto::v1::{Attr, ErrorCode};
@@ -16,17 +17,22 @@ fn unless_closed<T>(result: FsResult<T>) -> FsResult<Option<T>> {
 
 impl History<'_> {
     /// Fails if the restore would destroy anything for good.
-    pub(super) async fn refuse_losses(self, top: &Pair, options: RestoreOptions) -> FsResult<()> {
+    pub(super) async fn refuse_losses(
+        self,
+        top: &Pair,
+        options: RestoreOptions,
+        originals: &Originals,
+    ) -> FsResult<()> {
         let mut forecast = self.forecast();
         let mut directories = Vec::new();
-        self.count_pair(top, options, &mut forecast, &mut directories).await?;
+        self.count_pair(top, options, originals, &mut forecast, &mut directories).await?;
 
         while let Some((source, live, path)) = directories.pop() {
             let compared = unless_closed(self.compare(&source, &live, &path, options.new_files).await)?;
             let Some(Comparison { pairs, surplus }) = compared else { continue };
 
             for pair in &pairs {
-                self.count_pair(pair, options, &mut forecast, &mut directories).await?;
+                self.count_pair(pair, options, originals, &mut forecast, &mut directories).await?;
             }
             for (target, attr) in surplus {
                 self.count_tree(target, attr, &mut forecast).await?;
@@ -44,6 +50,7 @@ impl History<'_> {
         self,
         pair: &Pair,
         options: RestoreOptions,
+        originals: &Originals,
         forecast: &mut Forecast,
         directories: &mut Vec<(Attr, Attr, Vec<u8>)>,
     ) -> FsResult<()> {
@@ -55,9 +62,9 @@ impl History<'_> {
             }
             (true, false) => true,
             (false, true) => options.new_files == NewFiles::Remove,
-            (false, false) => {
-                unless_closed(self.plan(pair, options).await)?.flatten().is_some_and(|plan| !plan.is_current)
-            }
+            (false, false) => unless_closed(self.plan(pair, options, originals).await)?
+                .flatten()
+                .is_some_and(|plan| !plan.is_current),
         };
 
         if is_displaced {

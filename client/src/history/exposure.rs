@@ -69,13 +69,20 @@ impl Permissions {
         self != limit && typical_users([self, limit]).iter().any(gains)
     }
 
+    /// Whether they give a user this right, whichever groups it is in.
+    pub fn surely_grant(&self, uid: u32, right: u32) -> bool {
+        let users = typical_users([self, &Self { uid, ..self.clone() }]);
+        users.iter().filter(|user| user.uid == uid).all(|user| self.grants(user, right))
+    }
+
     /// Their mode, without as many classes as it takes to stay within `limit`. Their owner is not judged.
     pub fn mode_within(&self, limit: &Self, rights: &[u32]) -> u32 {
         let limit = Self { uid: self.uid, ..limit.clone() };
         let common = self.mode & (limit.mode | !(GROUP_BITS | OTHER_BITS));
         let private = self.mode & !(GROUP_BITS | OTHER_BITS);
+        let group_as_others = common & (!GROUP_BITS | (common & OTHER_BITS) << 3);
 
-        let choices = [self.mode, common, common & !GROUP_BITS, common & !OTHER_BITS];
+        let choices = [self.mode, common, group_as_others, common & !GROUP_BITS, common & !OTHER_BITS];
         choices.into_iter().find(|mode| !self.with_mode(*mode).exceed(&limit, rights)).unwrap_or(private)
     }
 }
@@ -159,6 +166,7 @@ mod tests {
         assert_eq!(plain(1, 1, 0o2775).mode_within(&plain(1, 1, 0o750), ALL), 0o2750);
         assert_eq!(plain(1, 2, 0o775).mode_within(&plain(1, 1, 0o750), ALL), 0o700);
         assert_eq!(plain(1, 1, 0o664).mode_within(&plain(2, 2, 0o644), &[READ]), 0o664);
+        assert_eq!(plain(1, 2, 0o775).mode_within(&plain(1, 1, 0o775), ALL), 0o755);
     }
 
     #[test]

@@ -12,6 +12,7 @@ mod exposure;
 mod forecast;
 mod identity_roots;
 mod model;
+mod originals;
 mod snapshot;
 mod trash;
 mod version;
@@ -172,7 +173,12 @@ impl History<'_> {
     }
 
     async fn permissions(self, attr: &Attr) -> FsResult<Permissions> {
-        Ok(Model { attr: *attr, xattrs: self.acls(attr).await? }.permissions())
+        Ok(self.access_model(attr).await?.permissions())
+    }
+
+    /// With no xattrs but the ACLs. The others may be closed to the user.
+    async fn access_model(self, attr: &Attr) -> FsResult<Model> {
+        Ok(Model { attr: *attr, xattrs: self.acls(attr).await? })
     }
 
     /// The xattrs that are ACLs. Reading them needs no permission.

@@ -1,7 +1,6 @@
 //! The attributes that a restore gives an inode: those of its source, unless they open what is closed now.
 //! No I/O.
 
-use super::diff::is_same_inode;
 use super::exposure::{Permissions, READ, SEARCH, WRITE};
 use super::is_dir;
 use bytes::Bytes;
@@ -16,6 +15,16 @@ use std::collections::BTreeMap;
 pub(super) struct Model {
     pub attr: Attr,
     pub xattrs: BTreeMap<Bytes, Bytes>,
+}
+
+/// What a live inode is to the one that is restored in its place.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Relation {
+    /// A file whose users have the restored content already.
+    SameContent,
+    /// The same inode, whose present owner could read the restored content.
+    Successor,
+    Other,
 }
 
 /// The right to execute a file opens nothing.
@@ -35,7 +44,18 @@ impl Model {
         Some(Permissions::new(&Attr { mode, ..self.attr }, value))
     }
 
-    fn opens(&self, live: &Self) -> bool {
+    /// Whether a user could read its content, or its entries.
+    pub fn was_open_to(&self, uid: u32) -> bool {
+        let permissions = self.permissions();
+        permissions.surely_grant(uid, READ) && (!is_dir(&self.attr) || permissions.surely_grant(uid, SEARCH))
+    }
+
+    /// Whether it lets a user in whom `live` keeps out.
+    pub fn opens(&self, live: &Self) -> bool {
+        if self.attr.kind != live.attr.kind || self.attr.kind() == Kind::Symlink {
+            return false;
+        }
+
         let rights = rights_on(&self.attr);
         let opens_new_files = match (self.inherited(), live.inherited()) {
             (Some(own), Some(present)) => own.exceed(&present, rights),
@@ -46,33 +66,22 @@ impl Model {
         opens_new_files || loses_sticky_bit || self.permissions().exceed(&live.permissions(), rights)
     }
 
-    /// What to restore in place of `live`. None: its own permissions open nothing.
+    /// What to restore in place of `live`, which it [opens](Self::opens).
     ///
-    /// The present owner, group and ACLs stay, with the mode bits that both have. Another user's file of the
-    /// same name does not get this one's content, and only limits its mode.
-    pub fn kept_closed(&self, live: &Self) -> Option<Self> {
-        let has_permissions = self.attr.kind == live.attr.kind && self.attr.kind() != Kind::Symlink;
-        if !has_permissions || !self.opens(live) {
-            return None;
-        }
-
+    /// The present owner, group and ACLs stay, with the mode bits that both have. Another user's file does not
+    /// get this one's content, and only limits its mode. Nor do the other users of `live` gain that content.
+    pub fn kept_closed(&self, live: &Self, relation: Relation) -> Self {
         let rights = rights_on(&self.attr);
-        let is_same = is_same_inode(&self.attr, &live.attr);
-        let has_same_owner = self.attr.uid == live.attr.uid;
         let mut closed = self.clone();
-        if is_same || has_same_owner {
+        if relation != Relation::Other || self.attr.uid == live.attr.uid {
             closed.take_access_of(live);
         }
 
         closed.chmod(closed.permissions().mode_within(&live.permissions(), rights));
-
-        // As after an earlier restore: its users have this content already.
-        let is_clone =
-            has_same_owner && (self.attr.size, self.attr.mtime) == (live.attr.size, live.attr.mtime);
-        if !is_same && !is_clone {
+        if relation != Relation::SameContent {
             closed.chmod(closed.permissions().mode_within(&self.permissions(), rights));
         }
-        (closed != *self).then_some(closed)
+        closed
     }
 
     fn take_access_of(&mut self, live: &Self) {
@@ -107,32 +116,39 @@ impl Model {
 mod tests {
     use super::*;
 
-    /// The inode number, the owner, the group and the mode.
-    type File = (u64, u32, u32, u32);
+    /// The owner, the group and the mode.
+    type File = (u32, u32, u32);
 
-    fn restored(source: File, live: File) -> Option<(u32, u32, u32)> {
-        let [source, live] = [source, live].map(|(ino, uid, gid, mode)| Model {
-            attr: Attr { ino, uid, gid, mode, size: ino, kind: Kind::File.into(), ..Attr::default() },
+    fn model((uid, gid, mode): File) -> Model {
+        Model {
+            attr: Attr { uid, gid, mode, kind: Kind::File.into(), ..Attr::default() },
             xattrs: BTreeMap::new(),
-        });
-        source.kept_closed(&live).map(|Model { attr, .. }| (attr.uid, attr.gid, attr.mode))
+        }
+    }
+
+    fn restored(source: File, live: File, relation: Relation) -> File {
+        let Model { attr, .. } = model(source).kept_closed(&model(live), relation);
+        (attr.uid, attr.gid, attr.mode)
     }
 
     #[test]
     fn narrower_permissions_and_the_owners_own_rights_return() {
-        assert_eq!(restored((5, 1, 1, 0o600), (5, 1, 2, 0o666)), None);
-        assert_eq!(restored((5, 1, 1, 0o4755), (5, 1, 1, 0o444)), None);
+        assert!(!model((1, 1, 0o600)).opens(&model((1, 2, 0o666))));
+        assert!(!model((1, 1, 0o4755)).opens(&model((1, 1, 0o444))));
     }
 
     #[test]
     fn what_was_closed_since_stays_closed() {
-        assert_eq!(restored((5, 1, 1, 0o644), (5, 1, 1, 0o060)), Some((1, 1, 0o640)));
-        assert_eq!(restored((5, 1, 1, 0o4660), (5, 2, 3, 0o660)), Some((2, 3, 0o660)));
+        assert_eq!(restored((1, 1, 0o644), (1, 1, 0o060), Relation::Successor), (1, 1, 0o640));
+        assert_eq!(restored((1, 1, 0o4660), (2, 3, 0o660), Relation::SameContent), (2, 3, 0o660));
     }
 
     #[test]
-    fn the_users_of_another_file_do_not_get_the_old_content() {
-        assert_eq!(restored((5, 1, 1, 0o644), (6, 2, 2, 0o600)), Some((1, 1, 0o600)));
-        assert_eq!(restored((5, 1, 1, 0o660), (6, 1, 2, 0o660)), Some((1, 2, 0o600)));
+    fn the_users_of_other_content_do_not_get_the_old_one() {
+        assert_eq!(restored((1, 1, 0o644), (2, 2, 0o600), Relation::Other), (1, 1, 0o600));
+        assert_eq!(restored((1, 1, 0o660), (1, 2, 0o660), Relation::Other), (1, 2, 0o600));
+        assert_eq!(restored((1, 1, 0o640), (1, 2, 0o640), Relation::Successor), (1, 2, 0o600));
+        assert!(model((1, 1, 0o644)).was_open_to(2));
+        assert!(!model((1, 1, 0o604)).was_open_to(2));
     }
 }

@@ -9,7 +9,8 @@ use super::clone::Shortcoming;
 use super::diff::{attrs_differ, is_same_inode};
 use super::exposure::SEARCH;
 use super::identity_roots::{IdentityRoots, Origin};
-use super::model::Model;
+use super::model::{Model, Relation};
+use super::originals::Originals;
 use super::{History, NewFiles, PARALLEL, RestoreOptions, Restored, Target, is_dir};
 use bytes::Bytes;
 use dfs_proto::tree::{S3_ARCHIVE, S3_SETTINGS};
@@ -17,6 +18,7 @@ use dfs_proto::v1::{Attr, ErrorCode};
 use dfs_proto::{FsError, FsResult, InodeNo};
 use futures::StreamExt;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// One name: what the snapshot has there, and what is there now.
 pub(super) struct Pair {
@@ -59,6 +61,8 @@ struct Restore<'c> {
     /// The sources that have inode flags, each with its path and its live inode.
     flagged: Vec<(Vec<u8>, Attr, InodeNo)>,
     roots: IdentityRoots<'c>,
+    /// Shared with the files that are restored in parallel.
+    originals: Arc<Originals>,
 }
 
 impl History<'_> {
@@ -97,6 +101,7 @@ impl History<'_> {
             directories: Vec::new(),
             flagged: Vec::new(),
             roots: IdentityRoots::new(self),
+            originals: Arc::new(Originals::new(self, &source, options).await?),
         };
 
         let mut top = Pair { target, source, live };
@@ -107,7 +112,7 @@ impl History<'_> {
         }
 
         if !options.force {
-            self.refuse_losses(&top, options).await?;
+            self.refuse_losses(&top, options, &restore.originals).await?;
         }
 
         let mut pending = vec![top];
@@ -121,20 +126,67 @@ impl History<'_> {
     }
 
     /// The attributes to restore, and whether they are narrower than the snapshot's.
-    async fn choose_model(self, pair: &Pair, options: RestoreOptions) -> FsResult<(Model, bool)> {
-        let model = self.model(&pair.source).await?;
-        let Some(live) = pair.live.filter(|_| !options.reopen) else { return Ok((model, false)) };
+    async fn choose_model(
+        self,
+        pair: &Pair,
+        options: RestoreOptions,
+        originals: &Originals,
+    ) -> FsResult<(Model, bool)> {
+        let source = &pair.source;
+        let wanted = self.model(source).await?;
+        if options.reopen {
+            return Ok((wanted, false));
+        }
 
-        // Its other xattrs may be closed to the user.
-        let present = Model { attr: live, xattrs: self.acls(&live).await? };
-        Ok(match model.kept_closed(&present) {
-            Some(closed) => (closed, true),
-            None => (model, false),
-        })
+        let mut model = wanted.clone();
+        // A confined session's root has a number of its own.
+        let is_in_place = |live: Attr| is_same_inode(source, &live) || InodeNo(live.ino) == InodeNo::ROOT;
+        if !pair.live.is_some_and(is_in_place)
+            && let Some(moved) = originals.find(self, source).await?
+            && model.opens(&moved)
+        {
+            model = model.kept_closed(&moved, Relation::Other);
+        }
+
+        if let Some(live) = &pair.live {
+            let present = self.access_model(live).await?;
+            if model.opens(&present) {
+                model = model.kept_closed(&present, self.relation(&wanted, live).await?);
+            }
+        }
+
+        let is_narrowed = model != wanted;
+        Ok((model, is_narrowed))
+    }
+
+    /// Fails for a directory that neither its former nor its present owner may get with the other's files.
+    async fn relation(self, wanted: &Model, live: &Attr) -> FsResult<Relation> {
+        let source = &wanted.attr;
+        let is_same = is_same_inode(source, live);
+        // An earlier restore has made another inode with the same content.
+        let may_be_equal = !is_dir(source) && source.size == live.size && (is_same || source.uid == live.uid);
+        if may_be_equal && matches!(self.data_differs(source, live).await, Ok(false)) {
+            return Ok(Relation::SameContent);
+        }
+
+        if is_same && (live.uid == self.cred.uid || wanted.was_open_to(live.uid)) {
+            return Ok(Relation::Successor);
+        }
+        if is_same && is_dir(source) {
+            let text = "its present owner could not read it in the snapshot: \
+                        restore to another path, or give it back to its former owner";
+            return Err(FsError::new(ErrorCode::ErrorExists, text));
+        }
+        Ok(Relation::Other)
     }
 
     /// None: it is as in the snapshot.
-    pub(super) async fn plan(self, pair: &Pair, options: RestoreOptions) -> FsResult<Option<Plan>> {
+    pub(super) async fn plan(
+        self,
+        pair: &Pair,
+        options: RestoreOptions,
+        originals: &Originals,
+    ) -> FsResult<Option<Plan>> {
         let source = &pair.source;
         let comparable = pair.live.filter(|live| source.nlink > 1 || live.nlink == 1);
         if let Some(live) = &comparable
@@ -143,7 +195,7 @@ impl History<'_> {
             return Ok(None);
         }
 
-        let (model, is_narrowed) = self.choose_model(pair, options).await?;
+        let (model, is_narrowed) = self.choose_model(pair, options, originals).await?;
         let mut is_current = false;
         if let Some(live) = &comparable
             && is_narrowed
@@ -187,8 +239,13 @@ impl History<'_> {
         })
     }
 
-    async fn restore_file(self, pair: &Pair, options: RestoreOptions) -> FsResult<RestoredFile> {
-        let plan = self.plan(pair, options).await?;
+    async fn restore_file(
+        self,
+        pair: &Pair,
+        options: RestoreOptions,
+        originals: &Originals,
+    ) -> FsResult<RestoredFile> {
+        let plan = self.plan(pair, options, originals).await?;
         let is_narrowed = plan.as_ref().is_some_and(|plan| plan.is_narrowed);
         let Some(plan) = plan.filter(|plan| !plan.is_current) else {
             let ino = InodeNo(pair.live.unwrap_or_default().ino);
@@ -214,7 +271,7 @@ impl History<'_> {
         // The file that has this name now may be more closed than the one that had the first.
         let restored = self.client.getattr(ino).await?;
         let further = Pair { target: pair.target.clone(), source: restored, live: pair.live };
-        if let (model, true) = self.choose_model(&further, options).await? {
+        if let (model, true) = self.choose_model(&further, options, &Originals::default()).await? {
             file.shortcoming = self.apply(&model, &restored).await?;
             file.is_narrowed = true;
         }
@@ -271,7 +328,7 @@ impl Restore<'_> {
     async fn open_directory(&mut self, pair: &Pair) -> FsResult<Attr> {
         let history = self.history;
         let Pair { target, source, live } = pair;
-        let (model, is_narrowed) = history.choose_model(pair, self.options).await?;
+        let (model, is_narrowed) = history.choose_model(pair, self.options, &self.originals).await?;
 
         let dir = if let Some(live) = live {
             history.check_owner(source, live)?;
@@ -323,7 +380,7 @@ impl Restore<'_> {
 
         let file = match self.links.get(&source.ino) {
             Some(ino) => history.restore_link(pair, *ino, self.options).await?,
-            None => history.restore_file(pair, self.options).await?,
+            None => history.restore_file(pair, self.options, &self.originals).await?,
         };
         self.links.insert(source.ino, file.ino);
         self.note_file(pair, &file);
@@ -365,7 +422,9 @@ impl Restore<'_> {
             self.outcome.record(&target.path, removed)?;
         }
 
-        let restore = |pair: Pair| async move { (history.restore_file(&pair, options).await, pair) };
+        let originals = &*Arc::clone(&self.originals);
+        let restore =
+            |pair: Pair| async move { (history.restore_file(&pair, options, originals).await, pair) };
         let mut results = futures::stream::iter(files).map(restore).buffer_unordered(PARALLEL);
         while let Some((result, pair)) = results.next().await {
             if let Some(file) = self.outcome.record(&pair.target.path, result)? {
@@ -380,6 +439,10 @@ impl Restore<'_> {
         let mut pending = vec![(target, attr)];
         let mut directories = Vec::new();
         while let Some((target, attr)) = pending.pop() {
+            if self.options.force {
+                Arc::make_mut(&mut self.originals).remember(self.history, &attr).await?;
+            }
+
             if is_dir(&attr) {
                 for (name, entry) in self.history.entries(&attr).await? {
                     pending.push((Target::below(InodeNo(attr.ino), &target.path, name), entry));

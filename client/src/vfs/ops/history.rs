@@ -46,15 +46,19 @@ impl Client {
             return Err(FsError::new(ErrorCode::ErrorNotFound, "the directory has no snapshot of this name"));
         };
 
-        let query = v1::GetXattr { ino: root.ino, name: Bytes::from_static(BLOCKS_XATTR) };
+        Ok((InodeNo(root.ino), self.snapshot_blocks(cred, InodeNo(root.ino)).await?))
+    }
+
+    /// The pairs of upper halves of [`Client::snapshot_root`], from any inode of the snapshot.
+    pub(crate) async fn snapshot_blocks(&self, cred: &Cred, ino: InodeNo) -> FsResult<Vec<(u64, u64)>> {
+        let query = v1::GetXattr { ino: ino.get(), name: Bytes::from_static(BLOCKS_XATTR) };
         let data = match self.inner.master.query(cred, query::Op::GetXattr(query)).await? {
             answer::Body::Data(data) => data,
             other => return Err(unexpected(&other)),
         };
 
         let pairs = data.as_chunks().0.iter().map(|pair| u64::from_be_bytes(*pair));
-        let blocks = pairs.map(|pair| (pair >> 32, pair & u64::from(u32::MAX))).collect();
-        Ok((InodeNo(root.ino), blocks))
+        Ok(pairs.map(|pair| (pair >> 32, pair & u64::from(u32::MAX))).collect())
     }
 
     /// Keeps the content of a file that is being closed, if it was written and its policy asks for versions.
