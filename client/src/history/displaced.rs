@@ -39,7 +39,7 @@ impl History<'_> {
             }
         }
 
-        match forecast.losses().first() {
+        match forecast.losses().await?.first() {
             Some(loss) => Err(loss.refusal()),
             None => Ok(()),
         }

@@ -5,10 +5,11 @@ use super::History;
 use crate::Client;
 use bytes::Bytes;
 use dfs_proto::units::format_bytes;
+use dfs_proto::v1::history_room::Fit;
 use dfs_proto::v1::tree_query::Topic;
-use dfs_proto::v1::{self, AllowanceUsage, Attr, Cred, ErrorCode, HistoryRoom, Kind, answer};
+use dfs_proto::v1::{self, Attr, Cred, ErrorCode, HistoryRoom, Kind, answer};
 use dfs_proto::{FsError, FsResult, InodeNo};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 
 /// The code of the error with which a restore refuses to destroy data, unless it is forced.
@@ -36,6 +37,8 @@ pub enum Excess {
     Bytes(u64, u64),
     /// In names.
     Names(u64, u64),
+    /// The user may not see this allowance.
+    Hidden,
 }
 
 impl fmt::Display for Excess {
@@ -43,6 +46,7 @@ impl fmt::Display for Excess {
         let (needed, room) = match *self {
             Self::Bytes(needed, room) => (format_bytes(needed), format_bytes(room)),
             Self::Names(needed, room) => (format!("{needed} names"), room.to_string()),
+            Self::Hidden => return f.write_str("the history allowance has too little room"),
         };
         write!(f, "the history allowance has room for {room} of {needed}")
     }
@@ -73,34 +77,31 @@ impl Loss {
 }
 
 /// What one allowance is asked to keep.
-#[derive(Default)]
 struct Demand {
-    allowance: AllowanceUsage,
+    /// These two: an entry that it would pay for. Without a name, `ino` is a file that would get a version.
+    ino: InodeNo,
+    name: Bytes,
     bytes: u64,
     names: u64,
 }
 
 impl Demand {
-    /// `bytes` and `rows` of the allowance are taken.
-    fn excess(&self, bytes: u64, rows: u64) -> Option<Excess> {
-        let limits = self.allowance.limits?;
-        let free_bytes = limits.bytes.map_or(u64::MAX, |limit| limit.saturating_sub(bytes));
-        let free_rows = limits.rows.map_or(u64::MAX, |limit| limit.saturating_sub(rows));
-
-        if self.bytes > free_bytes {
-            Some(Excess::Bytes(self.bytes, free_bytes))
-        } else if self.names > free_rows {
-            Some(Excess::Names(self.names, free_rows))
-        } else {
-            None
-        }
+    fn new(ino: InodeNo, name: &[u8]) -> Self {
+        Self { ino, name: Bytes::copy_from_slice(name), bytes: 0, names: 0 }
     }
 
-    fn loss(&self) -> Option<Loss> {
-        let AllowanceUsage { bytes, rows, pinned_bytes, pinned_rows, .. } = self.allowance;
-        match self.excess(pinned_bytes, pinned_rows) {
-            Some(excess) => Some(Loss::BeyondAllowance(excess)),
-            None => self.excess(bytes, rows).map(Loss::OlderHistory),
+    fn loss(&self, room: &HistoryRoom) -> Option<Loss> {
+        let free = room.free.unwrap_or_default();
+        let excess = match (free.bytes, free.rows) {
+            (Some(bytes), _) if self.bytes > bytes => Excess::Bytes(self.bytes, bytes),
+            (_, Some(rows)) => Excess::Names(self.names, rows),
+            _ => Excess::Hidden,
+        };
+
+        match room.fit() {
+            Fit::Fits => None,
+            Fit::Displaces => Some(Loss::OlderHistory(excess)),
+            Fit::Exceeds => Some(Loss::BeyondAllowance(excess)),
         }
     }
 }
@@ -118,9 +119,9 @@ pub struct Forecast {
     dir: InodeNo,
     rooms: BTreeMap<(u32, u32), HistoryRoom>,
     /// By account.
-    demands: BTreeMap<(u64, u64), Demand>,
-    /// The files with several names, whose bytes count once.
-    linked: BTreeSet<u64>,
+    demands: BTreeMap<u64, Demand>,
+    /// How many names each file with several has among them.
+    linked: BTreeMap<u64, u64>,
     without_trash: u64,
     shortest_s: Option<u64>,
     is_unknown: bool,
@@ -135,7 +136,7 @@ impl History<'_> {
             dir: InodeNo::ROOT,
             rooms: BTreeMap::new(),
             demands: BTreeMap::new(),
-            linked: BTreeSet::new(),
+            linked: BTreeMap::new(),
             without_trash: 0,
             shortest_s: None,
             is_unknown: false,
@@ -143,15 +144,8 @@ impl History<'_> {
     }
 
     /// None: the masters are too old for the topic.
-    pub(super) async fn ask(
-        self,
-        ino: InodeNo,
-        topic: Topic,
-        name: &[u8],
-    ) -> FsResult<Option<v1::TreeReport>> {
-        let name = Bytes::copy_from_slice(name);
-        let query = v1::TreeQuery { ino: ino.get(), topic: topic.into(), name, ..v1::TreeQuery::default() };
-        match self.client.query_tree_page(self.cred, &query).await {
+    pub(super) async fn ask(self, topic: Topic, query: v1::TreeQuery) -> FsResult<Option<v1::TreeReport>> {
+        match self.client.query_tree_page(self.cred, &v1::TreeQuery { topic: topic.into(), ..query }).await {
             Ok(answer::Body::Tree(report)) => Ok(Some(report)),
             Ok(_) => Err(FsError::new(ErrorCode::ErrorIo, "the master did not send a report")),
             Err(error) if error.code == ErrorCode::ErrorNotSupported => Ok(None),
@@ -159,13 +153,24 @@ impl History<'_> {
         }
     }
 
+    async fn room_for(self, demand: &Demand) -> FsResult<Option<HistoryRoom>> {
+        let query = v1::TreeQuery {
+            ino: demand.ino.get(),
+            name: demand.name.clone(),
+            needed_bytes: demand.bytes,
+            needed_rows: demand.names,
+            ..v1::TreeQuery::default()
+        };
+        Ok(self.ask(Topic::HistoryRoom, query).await?.and_then(|report| report.room))
+    }
+
     /// Whether a file's content could not stay as a version. That older versions give way is their nature.
     pub(super) async fn loss_as_version(self, file: &Attr) -> FsResult<Option<Loss>> {
-        let report = self.ask(InodeNo(file.ino), Topic::HistoryRoom, &[]).await?;
-        let Some(allowance) = report.and_then(|report| report.room?.allowance) else { return Ok(None) };
-
-        let demand = Demand { allowance, bytes: stored_bytes(file), names: 1 };
-        Ok(demand.excess(allowance.pinned_bytes, allowance.pinned_rows).map(Loss::BeyondAllowance))
+        let demand = Demand { bytes: stored_bytes(file), names: 1, ..Demand::new(InodeNo(file.ino), &[]) };
+        match self.room_for(&demand).await? {
+            Some(room) if room.fit() == Fit::Exceeds => Ok(demand.loss(&room)),
+            _ => Ok(None),
+        }
     }
 }
 
@@ -186,21 +191,33 @@ impl Forecast {
             }
             Err(error) => return Err(error),
         };
+
+        let is_last_name = self.count_name(attr);
         if room.trash_s == 0 {
             self.without_trash += 1;
             return Ok(false);
         }
 
         self.shortest_s = Some(room.trash_s.min(self.shortest_s.unwrap_or(u64::MAX)));
-        if let Some((account, allowance)) = room.account.zip(room.allowance) {
-            let demand = self.demands.entry((account.dir, account.subject)).or_default();
-            demand.allowance = allowance;
+        if let Some(account) = room.account {
+            let demand = self.demands.entry(account).or_insert_with(|| Demand::new(dir, name));
             demand.names += 1;
-            if attr.kind() == Kind::File && (attr.nlink == 1 || self.linked.insert(attr.ino)) {
+            if is_last_name {
                 demand.bytes = demand.bytes.saturating_add(stored_bytes(attr));
             }
         }
         Ok(true)
+    }
+
+    /// Whether an inode has no further name. Until then its bytes are no history.
+    fn count_name(&mut self, attr: &Attr) -> bool {
+        if attr.kind() != Kind::File || attr.nlink <= 1 {
+            return true;
+        }
+
+        let names = self.linked.entry(attr.ino).or_default();
+        *names += 1;
+        *names == u64::from(attr.nlink)
     }
 
     async fn room(&mut self, dir: InodeNo, name: &[u8], attr: &Attr) -> FsResult<Option<HistoryRoom>> {
@@ -216,7 +233,7 @@ impl Forecast {
         }
 
         let history = History { client: &self.client, cred: &self.cred };
-        let room = history.ask(dir, Topic::HistoryRoom, name).await?.and_then(|report| report.room);
+        let room = history.room_for(&Demand::new(dir, name)).await?;
         if is_typical && let Some(room) = room {
             self.rooms.insert(owner, room);
         }
@@ -229,35 +246,29 @@ impl Forecast {
         self.shortest_s
     }
 
-    /// What the action would destroy. Empty: it can be undone.
-    #[must_use]
-    pub fn losses(&self) -> Vec<Loss> {
+    /// What the action would destroy. Empty: it can be undone. Call it before the action.
+    ///
+    /// # Errors
+    /// The session's.
+    pub async fn losses(&self) -> FsResult<Vec<Loss>> {
         let mut losses = Vec::new();
         if self.without_trash > 0 {
             losses.push(Loss::TrashOff(self.without_trash));
         }
-        losses.extend(self.demands.values().filter_map(Demand::loss));
-        if self.is_unknown {
+
+        let history = History { client: &self.client, cred: &self.cred };
+        let mut is_unknown = self.is_unknown;
+        for demand in self.demands.values() {
+            match history.room_for(demand).await {
+                Ok(Some(room)) => losses.extend(demand.loss(&room)),
+                Err(error) if error.code != ErrorCode::ErrorNotFound => return Err(error),
+                _ => is_unknown = true,
+            }
+        }
+
+        if is_unknown {
             losses.push(Loss::Unknown);
         }
-        losses
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use dfs_proto::v1::HistoryLimits;
-
-    #[test]
-    fn files_displace_older_history_before_they_are_lost_themselves() {
-        let limits = Some(HistoryLimits { bytes: Some(10), rows: Some(5) });
-        let allowance = AllowanceUsage { limits, bytes: 6, rows: 1, pinned_bytes: 2, pinned_rows: 0 };
-        let loss = |bytes, names| Demand { allowance, bytes, names }.loss();
-
-        assert_eq!(loss(4, 4), None);
-        assert_eq!(loss(8, 1), Some(Loss::OlderHistory(Excess::Bytes(8, 4))));
-        assert_eq!(loss(9, 1), Some(Loss::BeyondAllowance(Excess::Bytes(9, 8))));
-        assert_eq!(loss(0, 6), Some(Loss::BeyondAllowance(Excess::Names(6, 5))));
+        Ok(losses)
     }
 }

@@ -1,10 +1,11 @@
-//! Gives restored directories the identities that were confined to the removed ones.
+//! Gives restored directories the identities that were confined to the removed ones, and keeps restored files
+//! out of the roots of other identities.
 
 use super::{History, Restored};
 use dfs_proto::v1::tree_query::Topic;
-use dfs_proto::v1::{Attr, ErrorCode, TakePlace, tree_change};
+use dfs_proto::v1::{Attr, ErrorCode, TakePlace, TreeQuery, tree_change};
 use dfs_proto::{FsError, FsResult, InodeNo};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// How a restore has come by a live directory.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -17,23 +18,55 @@ pub(super) enum Origin {
     Filled,
 }
 
+/// The part of an inode's number that views keep.
+const fn lower_half(ino: u64) -> u64 {
+    ino << 32
+}
+
+/// The roots of identities before the restore.
+struct Known {
+    /// The [`lower_half`] of each.
+    awaited: BTreeSet<u64>,
+    /// Each with the directories whose place it has taken.
+    occupied: BTreeMap<u64, Vec<u64>>,
+}
+
 pub(super) struct IdentityRoots<'c> {
     history: History<'c>,
-    /// The lower halves of their inode numbers, which views keep. None: the masters were not asked yet.
-    awaited: Option<BTreeSet<u64>>,
+    /// None: the masters were not asked yet.
+    known: Option<Known>,
 }
 
 impl<'c> IdentityRoots<'c> {
     pub const fn new(history: History<'c>) -> Self {
-        Self { history, awaited: None }
+        Self { history, known: None }
     }
 
-    async fn may_be_awaited(&mut self, source: &Attr) -> FsResult<bool> {
-        if self.awaited.is_none() {
-            let report = self.history.ask(InodeNo::ROOT, Topic::AwaitedRoots, &[]).await?.unwrap_or_default();
-            self.awaited = Some(report.awaited_roots.iter().map(|ino| ino << 32).collect());
+    /// `source`: any inode that is being restored.
+    async fn known(&mut self, source: u64) -> FsResult<&Known> {
+        let known = if let Some(known) = self.known.take() {
+            known
+        } else {
+            let query = TreeQuery { ino: InodeNo::ROOT.get(), source, ..TreeQuery::default() };
+            let report = self.history.ask(Topic::IdentityRoots, query).await?.unwrap_or_default();
+            Known {
+                awaited: report.awaited_roots.into_iter().map(lower_half).collect(),
+                occupied: report.occupied_roots.into_iter().map(|root| (root.ino, root.former)).collect(),
+            }
+        };
+        Ok(self.known.insert(known))
+    }
+
+    /// Fails if files of the directory `source` would reach the identities of another directory, `live`.
+    pub async fn check_vacant(&mut self, source: u64, live: u64) -> FsResult<()> {
+        let Some(former) = self.known(source).await?.occupied.get(&live) else { return Ok(()) };
+        if former.iter().chain([&live]).any(|dir| lower_half(*dir) == lower_half(source)) {
+            return Ok(());
         }
-        Ok(self.awaited.iter().any(|awaited| awaited.contains(&(source.ino << 32))))
+
+        let text = "a directory with an identity of its own has this name now: \
+                    rename that first, or restore to another path";
+        Err(FsError::new(ErrorCode::ErrorExists, text))
     }
 
     /// Lets `live` take the place of `source`. If identities stay locked out, the outcome says so.
@@ -48,7 +81,10 @@ impl<'c> IdentityRoots<'c> {
         path: &[u8],
         outcome: &mut Restored,
     ) -> FsResult<()> {
-        if !self.may_be_awaited(source).await? {
+        if origin == Origin::Found {
+            self.check_vacant(source.ino, live.ino).await?;
+        }
+        if !self.known(source.ino).await?.awaited.contains(&lower_half(source.ino)) {
             return Ok(());
         }
 

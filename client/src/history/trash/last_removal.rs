@@ -41,6 +41,8 @@ pub(super) struct Removed {
     pub closed: Vec<(usize, Permissions)>,
     /// What the trash has lost below the listed path.
     pub losses: Vec<TrashLoss>,
+    /// The inode numbers of the directories of its path, top-down and without the root.
+    pub ancestors: Vec<u64>,
 }
 
 pub(super) fn millis(time: Option<Timestamp>) -> u64 {
@@ -69,6 +71,7 @@ impl From<TrashItem> for Removed {
             is_shared: item.is_shared,
             closed: closed.collect(),
             losses: item.losses,
+            ancestors: item.ancestors,
         }
     }
 }

@@ -98,9 +98,7 @@ impl TrashListing {
             name: self.path.clone(),
             cursor,
             trash: Some(self.options),
-            accounts: None,
-            changes: None,
-            mirrors: false,
+            ..v1::TreeQuery::default()
         };
 
         match self.client.query_tree_page(&self.cred, &query).await? {

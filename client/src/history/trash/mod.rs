@@ -15,7 +15,7 @@ use dfs_proto::tree::PURGE_MAX;
 use dfs_proto::v1::removal::Cause;
 use dfs_proto::v1::{Attr, ErrorCode, TrashEntry, TrashKey, TrashKeys, tree_change};
 use dfs_proto::{FsError, FsResult, InodeNo};
-use directories::{Directories, depth_of};
+use directories::Directories;
 use futures::StreamExt;
 use last_removal::Removed;
 use listing::{ancestors_of, parent_path};
@@ -251,26 +251,22 @@ impl History<'_> {
         let may_displace_others = path == to && !self.cred.is_root();
         let foreign = if may_displace_others { foreign_directories(entries, path) } else { BTreeSet::new() };
 
-        let mut directories = Directories::new(self, foreign);
+        let mut directories = Directories::new(self, path, to, foreign);
         let mut files = BTreeMap::<u64, Vec<_>>::new();
         let mut done = BTreeSet::new();
-        let mut bypassed = BTreeSet::new();
-        // The user has chosen what is above another path.
-        let min_depth = if path == to { 0 } else { depth_of(path) };
 
         let wanted: BTreeSet<_> = selected.values().map(|entry| entry.key.number).collect();
+        let filled: BTreeSet<_> = selected.keys().map(|path| parent_path(path).to_vec()).collect();
         for entry in selected.into_values() {
             let live = destination(&entry.path, path, to);
-            let parent = directories.ensure(parent_path(&live), &mut outcome).await;
-            let Some(dir) = outcome.record(&live, parent)? else { continue };
+            let parent = directories.admit(&entry, &live, &mut outcome).await;
+            let Some(dir) = outcome.record(&live, parent)?.flatten() else { continue };
 
-            if let Some(former) = directories.bypassed(&entry, &live, min_depth) {
-                bypassed.insert(if path == to { former.to_vec() } else { destination(former, path, to) });
-            } else if entry.is_dir() {
+            if entry.is_dir() {
                 let number = entry.key.number;
-                directories.sources.insert(live.clone(), entry);
-                let ensured = directories.ensure(&live, &mut outcome).await;
-                done.extend(outcome.record(&live, ensured)?.map(|_| number));
+                let is_filled = filled.contains(&entry.path[..]);
+                let restored = directories.restore(entry, &live, is_filled, &mut outcome).await;
+                done.extend(outcome.record(&live, restored)?.flatten().map(|_| number));
             } else {
                 let name =
                     Bytes::copy_from_slice(live.rsplit(|byte| *byte == b'/').next().unwrap_or_default());
@@ -278,7 +274,7 @@ impl History<'_> {
             }
         }
 
-        for dir in bypassed {
+        for dir in std::mem::take(&mut directories.bypassed) {
             let cause = "more users can enter it than the directory that the files were in: \
                          close or rename it, or restore to another path";
             outcome.failures.push((dir, FsError::new(ErrorCode::ErrorExists, cause)));

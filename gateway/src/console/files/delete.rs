@@ -49,7 +49,7 @@ pub async fn delete_entries(User { fs, .. }: User, Form(selection): Form<Selecti
         }
     }
 
-    let lacks_room = survey.forecast.losses().iter().any(|loss| matches!(loss, Loss::BeyondAllowance(_)));
+    let lacks_room = survey.losses.iter().any(|loss| matches!(loss, Loss::BeyondAllowance(_)));
     for (entry, is_whole) in deleted.iter_mut().zip(survey.is_whole) {
         if lacks_room || !is_whole {
             entry.tree = None;
@@ -67,13 +67,13 @@ pub struct Outlook {
 }
 
 pub async fn check_entries(User { fs, .. }: User, Form(selection): Form<Selection>) -> Reply<Outlook> {
-    let Survey { forecast, foreign, .. } = check(&fs, &selection.nodes(&fs).await?).await?;
+    let Survey { forecast, losses, foreign, .. } = check(&fs, &selection.nodes(&fs).await?).await?;
 
     let describe = |loss: &Loss| match loss {
         Loss::OlderHistory(_) => format!("The trash is full: {loss}."),
         _ => format!("This cannot be undone: {loss}."),
     };
-    let mut warnings: Vec<_> = forecast.losses().iter().map(describe).collect();
+    let mut warnings: Vec<_> = losses.iter().map(describe).collect();
     if foreign > 0 {
         warnings.push(format!(
             "You cannot undo this: other users own {foreign} of the files, and only they or root can restore them."
@@ -115,6 +115,7 @@ fn has_entries(node: &Node) -> bool {
 /// What the trash will do with the entries of a delete.
 struct Survey {
     forecast: Forecast,
+    losses: Vec<Loss>,
     /// The names that enter the trash of another user.
     foreign: u64,
     /// For each entry, whether all of it enters the trash of this user.
@@ -140,7 +141,7 @@ async fn check(fs: &FileSystem, entries: &[Node]) -> Result<Survey, Failure> {
         check_parents(fs, entries).await?;
     }
 
-    let mut survey = Survey { forecast: fs.forecast(), foreign: 0, is_whole: Vec::new() };
+    let mut survey = Survey { forecast: fs.forecast(), losses: Vec::new(), foreign: 0, is_whole: Vec::new() };
     for top in entries {
         let mut walk = Walk::default();
         check_folder(top, &mut walk).await.map_err(at(&top.path))?;
@@ -156,6 +157,8 @@ async fn check(fs: &FileSystem, entries: &[Node]) -> Result<Survey, Failure> {
         }
         survey.is_whole.push(is_whole);
     }
+
+    survey.losses = survey.forecast.losses().await?;
     Ok(survey)
 }
 

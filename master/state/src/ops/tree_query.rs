@@ -48,12 +48,12 @@ pub fn answer(
             refused(ErrorCode::ErrorNotSupported, "the path is inside a snapshot")
         }
         Ok(Topic::HistoryRoom) => {
-            let room = room::for_change(tx, hash_key, cred, &request.inode, &query.name)?;
+            let room = room::for_change(tx, hash_key, (cred, root), &request.inode, query)?;
             Ok(TreeReport { room: Some(room), ..TreeReport::default() })
         }
-        Ok(Topic::AwaitedRoots) => {
-            let awaited_roots = identity_roots::awaited(tx, cluster.now.map_or(0, v1::Timestamp::millis))?;
-            Ok(TreeReport { awaited_roots, ..TreeReport::default() })
+        Ok(Topic::IdentityRoots) => {
+            let now_ms = cluster.now.map_or(0, v1::Timestamp::millis);
+            Ok(identity_roots::report(tx, (cred, root), InodeNo(query.source), now_ms)?)
         }
         Ok(Topic::Usage) => request.usage(),
         Ok(Topic::Snapshots) => request.snapshots(root),

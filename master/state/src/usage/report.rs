@@ -77,6 +77,33 @@ pub fn answer(
     Ok(report.page)
 }
 
+/// Whether a user can read a directory, and reach it from `top`.
+fn shows_quotas(tx: &Tx<'_>, cred: &Cred, top: InodeNo, dir: InodeNo) -> io::Result<bool> {
+    let Some(inode) = tx.find_inode(dir)? else { return Ok(false) };
+    let scope = Scope { root: top.get(), user: Some(cred.clone()) };
+    Ok(permissions::permits(tx, cred, &inode, READ | EXEC)? && scope::contains(tx, &scope, &inode)?)
+}
+
+fn sees_all_accounts(tx: &Tx<'_>, cred: &Cred, dir: InodeNo) -> io::Result<bool> {
+    let owns = |dir| tx.find_inode(dir).map(|found| found.is_some_and(|dir| dir.attr.uid == cred.uid));
+    Ok(cred.is_root() || owns(dir)? || owns(InodeNo::ROOT)?)
+}
+
+fn is_callers(cred: &Cred, account: Account) -> bool {
+    match account {
+        Account::User(uid) => uid == cred.uid,
+        Account::Group(gid) => cred.in_group(gid),
+        _ => true,
+    }
+}
+
+/// Whether a report of the quotas below `top` shows an account to a user.
+pub(crate) fn shows(tx: &Tx<'_>, cred: &Cred, top: InodeNo, account: v1::HistoryAccount) -> io::Result<bool> {
+    let dir = InodeNo(account.dir);
+    let is_own = Account::from_number(account.subject).is_some_and(|subject| is_callers(cred, subject));
+    Ok(shows_quotas(tx, cred, top, dir)? && (is_own || sees_all_accounts(tx, cred, dir)?))
+}
+
 impl Report<'_> {
     fn owners(&mut self, row: &DirectoryRow, first: u64, last: u64) -> io::Result<()> {
         let counters = self.ledger.list(self.tx, self.top, row, first, PAGE + 1)?;
@@ -86,14 +113,10 @@ impl Report<'_> {
     }
 
     fn quotas(&mut self, next_dir: InodeNo, next_account: u64) -> io::Result<()> {
-        let scope = Scope { root: self.top.get(), user: Some(self.cred.clone()) };
         let dirs = policies(self.tx, InodeNo(next_dir.get().saturating_sub(1)), PAGE + 1)?;
 
         for (dir, row) in dirs.iter().take(PAGE).filter(|(_, row)| policy::has_quotas(row)) {
-            let Some(inode) = self.tx.find_inode(*dir)? else { continue };
-            let is_visible = permissions::permits(self.tx, self.cred, &inode, READ | EXEC)?
-                && scope::contains(self.tx, &scope, &inode)?;
-            if !is_visible {
+            if !shows_quotas(self.tx, self.cred, self.top, *dir)? {
                 continue;
             }
 
@@ -116,9 +139,7 @@ impl Report<'_> {
     fn add(&mut self, dir: InodeNo, row: &DirectoryRow, accounts: &[Account]) -> io::Result<()> {
         let trash_s = self.directories.trash_seconds(self.tx, dir)?;
         let path = self.path_of(dir)?;
-        let owns =
-            |dir| self.tx.find_inode(dir).map(|found| found.is_some_and(|dir| dir.attr.uid == self.cred.uid));
-        let sees_all = self.cred.is_root() || owns(dir)? || owns(InodeNo::ROOT)?;
+        let sees_all = sees_all_accounts(self.tx, self.cred, dir)?;
 
         for account in accounts.iter().copied() {
             if self.examined == PAGE {
@@ -127,12 +148,7 @@ impl Report<'_> {
             }
 
             self.examined += 1;
-            let is_callers = match account {
-                Account::User(uid) => uid == self.cred.uid,
-                Account::Group(gid) => self.cred.in_group(gid),
-                _ => true,
-            };
-            if !sees_all && !is_callers {
+            if !sees_all && !is_callers(self.cred, account) {
                 continue;
             }
 

@@ -145,7 +145,9 @@ impl Listing<'_> {
         };
 
         let closed = removed_paths::closed_below(self.tx, row, self.base)?;
-        Ok(TrashItem { closed, losses, ..TrashItem::default() })
+        let ancestors =
+            row.ancestors.iter().copied().skip_while(|dir| *dir != self.base.get()).skip(1).collect();
+        Ok(TrashItem { closed, losses, ancestors, ..TrashItem::default() })
     }
 
     /// The directory's tally also counts the names after this entry, but later removals displace it.

@@ -5,34 +5,73 @@ use crate::kv::{Kv, Tx};
 use crate::ops::history::trim;
 use crate::permissions::{self, EXEC, WRITE};
 use crate::rows::{Inode, OpResult};
-use crate::usage::Directories;
-use crate::usage::allowance::{is_exceeded, payer_of, read, usage};
+use crate::usage::allowance::{is_exceeded, keys, payer_of, read, usage};
+use crate::usage::{Directories, report};
 use dfs_proto::InodeNo;
-use dfs_proto::v1::{AlertsRow, Cred, ErrorCode, HistoryAccount, HistoryRoom};
+use dfs_proto::posix::dir_cookie;
+use dfs_proto::v1::history_room::Fit;
+use dfs_proto::v1::{
+    AlertsRow, AllowanceUsage, Cred, ErrorCode, HistoryAccount, HistoryLimits, HistoryRoom, TreeQuery,
+};
 use std::io;
 
-fn room(tx: &Tx<'_>, trash_s: u64, account: Option<HistoryAccount>) -> io::Result<HistoryRoom> {
-    let allowance = match account {
-        Some(account) => usage(tx, account)?,
-        None => None,
-    };
-    Ok(HistoryRoom { trash_s, account, allowance })
+/// Whether an allowance can take more history, and otherwise the room that is too small.
+fn judge(allowance: &AllowanceUsage, bytes: u64, rows: u64) -> (Fit, Option<HistoryLimits>) {
+    let limits = allowance.limits.unwrap_or_default();
+    let stages = [
+        (Fit::Exceeds, allowance.pinned_bytes, allowance.pinned_rows),
+        (Fit::Displaces, allowance.bytes, allowance.rows),
+    ];
+
+    for (fit, taken_bytes, taken_rows) in stages {
+        let free = HistoryLimits {
+            bytes: limits.bytes.map(|limit| limit.saturating_sub(taken_bytes)),
+            rows: limits.rows.map(|limit| limit.saturating_sub(taken_rows)),
+        };
+        if bytes > free.bytes.unwrap_or(u64::MAX) || rows > free.rows.unwrap_or(u64::MAX) {
+            return (fit, Some(free));
+        }
+    }
+    (Fit::Fits, None)
 }
 
-/// For the removal of the entry `name` from the directory `inode`. Without a name: for a version of the file
-/// `inode`. Only a user who can make that change learns the answer.
+/// For the removal of the entry `query.name` from the directory `inode`. Without a name: for a version of the
+/// file `inode`. Only a user who can make that change learns the verdict, and only one who may see the account
+/// gets its figures.
 pub(crate) fn for_change(
+    tx: &Tx<'_>,
+    hash_key: &[u8; 16],
+    (cred, root): (&Cred, InodeNo),
+    inode: &Inode,
+    query: &TreeQuery,
+) -> OpResult<HistoryRoom> {
+    let (trash_s, account) = destination(tx, hash_key, cred, inode, &query.name)?;
+    let unlimited = HistoryRoom { trash_s, ..HistoryRoom::default() };
+    let Some(account) = account else { return Ok(unlimited) };
+    let Some(allowance) = usage(tx, account)? else { return Ok(unlimited) };
+
+    let (fit, mut free) = judge(&allowance, query.needed_bytes, query.needed_rows);
+    if free.is_some() && !report::shows(tx, cred, root, account)? {
+        free = None;
+    }
+
+    let opaque = dir_cookie::of_name(hash_key, &keys::account(account));
+    Ok(HistoryRoom { trash_s, account: Some(opaque), fit: fit.into(), free })
+}
+
+/// The retention of the trash, and the account that would pay.
+fn destination(
     tx: &Tx<'_>,
     hash_key: &[u8; 16],
     cred: &Cred,
     inode: &Inode,
     name: &[u8],
-) -> OpResult<HistoryRoom> {
+) -> OpResult<(u64, Option<HistoryAccount>)> {
     let mut directories = Directories::default();
     if name.is_empty() {
         permissions::require(tx, cred, inode, WRITE)?;
         let payer = payer_of(tx, &mut directories, inode.ino())?;
-        return Ok(room(tx, 0, payer.map(|(account, _)| account))?);
+        return Ok((0, payer.map(|(account, _)| account)));
     }
 
     // An owner may change the mode, as a restore does.
@@ -43,7 +82,7 @@ pub(crate) fn for_change(
     let entry = tx.inode(InodeNo(dentry.ino))?;
 
     let trash_s = directories.trash_seconds(tx, if entry.is_dir() { entry.ino() } else { inode.ino() })?;
-    Ok(room(tx, trash_s, trim::account_of(tx, inode.ino(), &entry.attr)?)?)
+    Ok((trash_s, trim::account_of(tx, inode.ino(), &entry.attr)?))
 }
 
 /// Whether an open alert keeps history beyond an allowance, which is deleted as soon as the alert is closed.
@@ -63,4 +102,21 @@ pub fn is_lacking_without(kv: &dyn Kv, all: &AlertsRow, alert: u64) -> io::Resul
         }
     }
     Ok(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_displace_older_history_before_they_are_lost_themselves() {
+        let room = |bytes, rows| Some(HistoryLimits { bytes: Some(bytes), rows: Some(rows) });
+        let allowance =
+            AllowanceUsage { limits: room(10, 5), bytes: 6, rows: 1, pinned_bytes: 2, pinned_rows: 0 };
+
+        assert_eq!(judge(&allowance, 4, 4), (Fit::Fits, None));
+        assert_eq!(judge(&allowance, 8, 1), (Fit::Displaces, room(4, 4)));
+        assert_eq!(judge(&allowance, 9, 1), (Fit::Exceeds, room(8, 5)));
+        assert_eq!(judge(&allowance, 0, 6), (Fit::Exceeds, room(8, 5)));
+    }
 }
