@@ -14,7 +14,7 @@ from .trees import ok, plant, refusal, tree
 
 GAPS = {
     "dfs quota set {} --bytes 1GiB --history 1MiB": "room for 1 MiB of 2",
-    "dfs quota set / --user 1001 --bytes 1GiB --history 1MiB": "room for 1 MiB of 2",
+    "dfs quota set / --user 1001 --bytes 1GiB --history 1MiB": "too little room",
     "dfs set --trash off {}/work/deep": "the trash is off for 2 of the files",
     "chown 0 work/deep/file": "other users own 1 of the files",
 }
@@ -83,6 +83,31 @@ def test_a_restore_asks_before_it_destroys_newer_files(site, home, user, own):
     click(question, "Restore anyway")
     expect(own.get_by_text("Restored.")).to_be_visible()
     assert (home / "work/file").read_text() == "work/file"
+
+
+def test_an_alert_that_protects_history_beyond_its_allowance_is_cleared_only_by_force(site, home, admin):
+    site.dfs("quota", "set", f"/{home.name}", "--bytes", "1GiB")
+    victims = [f"file-{number}" for number in range(520)]
+    plant(home, "first", "second", *victims)
+    site.dfs("sync", site.top)
+
+    # An operator's alerts count in no allowance.
+    tenant = User(site, f"tenant-{home.name}", "--path", f"/{home.name}")
+    mount = site.mount("tenant", f"credential={site.work / tenant.name}.credential")
+    run("rm", "first", "second", cwd=mount)
+    for name in victims:
+        (mount / name).write_text("encrypted")
+        (mount / name).rename(mount / f"{name}.locked")
+
+    def alerts():
+        return [alert for alert in site.json("alerts") if alert["open"]]
+
+    [alert] = wait_for("an alert is raised", alerts)
+    assert "alert" in refusal(admin, "POST", "empty-trash", path=f"/{home.name}")
+    site.dfs("quota", "set", f"/{home.name}", "--history-rows", 1)
+    assert admin.api("POST", "clear-alert", id=alert["id"]).status == 428
+    ok(admin, "POST", "clear-alert", id=alert["id"], force="true")
+    assert alerts() == []
 
 
 def names(user):

@@ -57,6 +57,65 @@ def test_what_was_closed_since_a_snapshot_stays_closed(cluster, top, closing, op
     assert all(others_read(top / name) for name in ("dir/old", "same", "changed"))
 
 
+def mode_of(path):
+    return path.stat().st_mode & 0o777
+
+
+@pytest.mark.parametrize("handover", ["chgrp 1000", "chown 1000", "setfacl -m g::0,u:1000:rx"])
+def test_a_snapshot_gives_old_content_to_no_user_who_came_later(cluster, top, handover):
+    shell(top, "mkdir dir; echo secret | tee file dir/deleted; chown 7:7 *; chmod 750 *")
+    cluster.dfs("snapshot", "create", f"/{top.name}", "before")
+    shell(top, f"echo public >file; rm dir/deleted; {handover} *")
+    assert others_read(top / "file")
+
+    done = cluster.dfs("snapshot", "restore", f"/{top.name}", "before", check=False)
+    assert (top / "file").read_text() == "secret\n"
+    assert not [name for name in ("file", "dir/deleted") if others_read(top / name)]
+    if handover == "chown 1000":
+        assert done.returncode == 1
+        assert "its present owner could not read it" in done.stderr
+    else:
+        assert done.returncode == 0
+        assert (top / "dir/deleted").exists()
+
+
+@pytest.mark.parametrize("options", [[], ["--keep-new"], ["--force"]])
+@pytest.mark.parametrize("then", ["true", "mkdir dir; touch file"])
+def test_what_was_closed_and_renamed_stays_closed(cluster, top, then, options):
+    if "--force" in options:
+        cluster.dfs("set", "--trash", "off", f"/{top.name}")
+    shell(top, "mkdir dir; echo old | tee file dir/old")
+    cluster.dfs("snapshot", "create", f"/{top.name}", "before")
+    shell(top, f"chmod go= *; mv dir private; mv file secret; {then}")
+
+    restore = ["snapshot", "restore", f"/{top.name}", "before", *options]
+    assert "stay closed (2)" in cluster.dfs(*restore).stderr
+    assert [mode_of(top / name) for name in ("dir", "file", "dir/old")] == [0o700, 0o600, 0o644]
+
+
+def test_another_group_keeps_what_all_others_have(cluster, top):
+    shell(top, "umask 2; mkdir dir; echo old >file")
+    cluster.dfs("snapshot", "create", f"/{top.name}", "before")
+    shell(top, "umask 2; rm -r *; mkdir dir; echo newer >file; chgrp 7 *")
+
+    cluster.dfs("snapshot", "restore", f"/{top.name}", "before", "--keep-new")
+    assert [mode_of(top / name) for name in ("dir", "file")] == [0o755, 0o644]
+
+
+def test_a_file_needs_room_in_the_trash_only_with_its_last_name(cluster, top):
+    shell(top, "mkdir work")
+    cluster.dfs("quota", "set", f"/{top.name}", "--bytes", "1GiB", "--history", "1MiB")
+    cluster.dfs("snapshot", "create", f"/{top.name}/work", "empty")
+    restore = ["snapshot", "restore", f"/{top.name}/work", "empty"]
+
+    write_synced(top / "file", bytes(2 * MIB))
+    shell(top, "ln file work/link")
+    cluster.dfs(*restore)
+
+    shell(top, "ln file work/link; mv file work")
+    cluster.refused(1, "room for 1 MiB of 2 MiB", *restore)
+
+
 def test_a_snapshot_does_not_open_files_in_a_new_directory_of_the_same_name(cluster, top):
     shell(top, "mkdir -m 700 private; echo secret >private/file")
     cluster.dfs("snapshot", "create", f"/{top.name}", "before")
