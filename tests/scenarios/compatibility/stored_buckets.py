@@ -45,8 +45,8 @@ def keys_of(cluster, name):
 
 
 @contextlib.contextmanager
-def client(cluster):
-    keys = keys_of(cluster, "locker")
+def client(cluster, identity="locker"):
+    keys = keys_of(cluster, identity)
     secrets = {"aws_access_key_id": keys["access_key"], "aws_secret_access_key": keys["secret_key"]}
     with gateway(cluster, s3=ADDRESS):
         yield boto3.client("s3", "us-east-1", endpoint_url=f"http://{ADDRESS}", **secrets)
@@ -77,3 +77,29 @@ def verify(cluster):
         assert (retained["ContentLength"], retained["ObjectLockRetainUntilDate"]) == (1, UNTIL)
         assert s3.get_object_tagging(**BUCKET, **versions[1])["TagSet"] == TAGS
         assert s3.get_bucket_lifecycle_configuration(**BUCKET)["Rules"] == RULES
+
+
+def write_shared(cluster):
+    """From level 8: a grant in a private bucket, a sealed version, and a deleted version of a file."""
+    cluster.as_admin("access", "create", "grantee", "--user", "8:8", "--out", cluster.home / "conf/grantee")
+    with client(cluster) as s3:
+        s3.create_bucket(Bucket="private")
+        s3.put_object(Bucket="private", Key="granted", GrantRead="id=grantee")
+
+        cluster.dfs("mkdir", "/sealed", "/trimmed")
+        s3.put_bucket_versioning(Bucket="sealed", VersioningConfiguration={"Status": "Enabled"})
+        s3.copy_object(Bucket="sealed", Key="key", CopySource="data/1-bytes")
+
+        cluster.dfs("set", "--versions", "3", "/trimmed")
+        for source in ("data/1-bytes", "data/4096-bytes"):
+            s3.copy_object(Bucket="trimmed", Key="key", CopySource=source)
+        older = s3.list_object_versions(Bucket="trimmed")["Versions"][-1]
+        s3.delete_object(Bucket="trimmed", Key="key", VersionId=older["VersionId"])
+
+
+def verify_shared(cluster):
+    with client(cluster, "grantee") as s3:
+        assert s3.head_object(Bucket="private", Key="granted")["ContentLength"] == 0
+    with client(cluster) as s3:
+        for bucket, size in (("sealed", 1), ("trimmed", 4096)):
+            assert [row["Size"] for row in s3.list_object_versions(Bucket=bucket)["Versions"]] == [size]

@@ -197,6 +197,7 @@ def verify(cluster, tree):
     if "./moves" in tree:
         assert cluster.dfs("versions", "cat", "/moves/arrived/inside/file", 1).stdout == "moved"
         assert re.search(r"returned +machine .*/homes/returned", cluster.as_admin("access", "ls"))
+        stored_buckets.verify_shared(cluster)
     if "./owners" in tree:
         assert [(one["uid"], one["used_bytes"]) for one in cluster.json("quota", "ls", "/owners")] == [(5, 5)]
     for name, (_, form) in FORMS.items() if "./forms" in tree else []:
