@@ -89,7 +89,8 @@ impl Slot<'_> {
         let attr = twin.inode.attr();
         let grants = self.own_grants(history, label, &twin.inode).await?;
         if !Access::of_mode(0o600).with_grants(&grants, attr).permits(self.store.fs.cred(), attr, READ) {
-            found(current.inode.read().await)?;
+            // If the file has just been replaced, the request fails: the twin may have been narrowed since.
+            current.inode.read().await?;
         }
         Ok(())
     }
