@@ -27,9 +27,9 @@ pub(super) enum Relation {
     Other,
 }
 
-/// The right to execute a file opens nothing.
+/// The right to execute a file opens nothing, unless it then runs as its owner or its group.
 pub(super) fn rights_on(attr: &Attr) -> &'static [u32] {
-    if is_dir(attr) { &[READ, WRITE, SEARCH] } else { &[READ, WRITE] }
+    if is_dir(attr) || attr.mode & PRIVILEGED != 0 { &[READ, WRITE, SEARCH] } else { &[READ, WRITE] }
 }
 
 impl Model {
@@ -61,9 +61,14 @@ impl Model {
             (Some(own), Some(present)) => own.exceed(&present, rights),
             (own, present) => own.is_some() != present.is_some(),
         };
-        let loses_sticky_bit = is_dir(&self.attr) && live.attr.mode & !self.attr.mode & STICKY != 0;
 
-        opens_new_files || loses_sticky_bit || self.permissions().exceed(&live.permissions(), rights)
+        // The owner of a sticky directory may remove the files of others too.
+        let gains_owner = self.attr.uid != live.attr.uid && self.attr.uid != 0;
+        let is_sticky = is_dir(&self.attr) && live.attr.mode & STICKY != 0;
+        let ends_stickiness = is_sticky && (self.attr.mode & STICKY == 0 || gains_owner);
+        let regains_privilege = !is_dir(&self.attr) && self.attr.mode & !live.attr.mode & PRIVILEGED != 0;
+
+        opens_new_files || ends_stickiness || regains_privilege || self.permissions().exceed(&live.permissions(), rights)
     }
 
     /// What to restore in place of `live`, which it [opens](Self::opens).
@@ -77,6 +82,9 @@ impl Model {
             closed.take_access_of(live);
         }
 
+        if !is_dir(&self.attr) {
+            closed.attr.mode &= live.attr.mode | !PRIVILEGED;
+        }
         closed.chmod(closed.permissions().mode_within(&live.permissions(), rights));
         if relation != Relation::SameContent {
             closed.chmod(closed.permissions().mode_within(&self.permissions(), rights));
@@ -134,7 +142,24 @@ mod tests {
     #[test]
     fn narrower_permissions_and_the_owners_own_rights_return() {
         assert!(!model((1, 1, 0o600)).opens(&model((1, 2, 0o666))));
-        assert!(!model((1, 1, 0o4755)).opens(&model((1, 1, 0o444))));
+        assert!(!model((1, 1, 0o755)).opens(&model((1, 1, 0o444))));
+    }
+
+    #[test]
+    fn a_program_does_not_run_as_its_owner_again() {
+        for live in [(0, 0, 0o755), (0, 0, 0o4744)] {
+            assert!(model((0, 0, 0o4755)).opens(&model(live)));
+            assert_eq!(restored((0, 0, 0o4755), live, Relation::SameContent), live);
+        }
+    }
+
+    #[test]
+    fn a_sticky_directory_does_not_return_to_its_former_owner() {
+        let dir = |uid| {
+            let file = model((uid, 0, 0o1777));
+            Model { attr: Attr { kind: Kind::Dir.into(), ..file.attr }, ..file }
+        };
+        assert!(dir(1).opens(&dir(0)) && !dir(1).opens(&dir(1)));
     }
 
     #[test]

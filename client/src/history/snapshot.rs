@@ -414,6 +414,14 @@ impl Restore<'_> {
         let needs_order = |pair: &Pair| {
             is_dir(&pair.source) || pair.source.nlink > 1 || pair.live.as_ref().is_some_and(is_dir)
         };
+
+        // What is replaced may be the renamed original of a file that is restored later.
+        if options.force {
+            for live in pairs.iter().filter_map(|pair| pair.live).filter(|live| !is_dir(live)) {
+                Arc::make_mut(&mut self.originals).remember(history, &live).await?;
+            }
+        }
+
         let (ordered, files): (Vec<_>, Vec<_>) = pairs.into_iter().partition(needs_order);
         pending.extend(ordered);
 

@@ -136,6 +136,19 @@ def test_a_new_tenant_does_not_get_the_files_of_a_revoked_one(cluster, top, rest
     assert "an identity of its own" in done.stderr
 
 
+def test_a_returning_tenant_does_not_get_the_trash_of_one_that_has_left(cluster, top):
+    top.shell("mkdir b; touch b/own")
+    first = top.identity("first", "b")
+    cluster.dfs("snapshot", "create", top(), "before")
+    top.shell("rm -r b; mkdir b")
+    top.identity("second", "b")
+    top.shell("echo secret >b/foreign; rm b/foreign")
+    cluster.as_admin("access", "revoke", f"second-{top.name}")
+
+    cluster.refused(1, "rename that first", "snapshot", "restore", top(), "before")
+    assert "foreign" not in cluster.dfs(*first, "trash", "ls", check=False).stdout
+
+
 def test_a_restored_home_takes_further_restores(cluster, top):
     top.shell("mkdir ann; touch ann/first ann/second ann/third")
     ann = top.identity("ann", "ann")

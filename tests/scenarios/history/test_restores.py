@@ -93,6 +93,16 @@ def test_what_was_closed_and_renamed_stays_closed(cluster, top, then, options):
     assert [mode_of(top / name) for name in ("dir", "file", "dir/old")] == [0o700, 0o600, 0o644]
 
 
+def test_a_closed_file_stays_closed_although_the_restore_replaces_it_first(cluster, top):
+    cluster.dfs("set", "--trash", "off", f"/{top.name}")
+    shell(top, "mkdir dir; echo old | tee other dir/file")
+    cluster.dfs("snapshot", "create", f"/{top.name}", "before")
+    shell(top, "chmod 600 dir/file; mv dir/file other")
+
+    cluster.dfs("snapshot", "restore", f"/{top.name}", "before", "--force")
+    assert mode_of(top / "dir/file") == 0o600
+
+
 def test_another_group_keeps_what_all_others_have(cluster, top):
     shell(top, "umask 2; mkdir dir; echo old >file")
     cluster.dfs("snapshot", "create", f"/{top.name}", "before")

@@ -24,9 +24,10 @@ use std::io;
 /// A snapshot may show a directory that has been restored several times since.
 const FORMER_ROOTS_MAX: usize = 16;
 
-fn confined(tx: &Tx<'_>, now_ms: u64) -> io::Result<Vec<IdentityRow>> {
+/// With those that have ended.
+fn confined(tx: &Tx<'_>) -> io::Result<Vec<IdentityRow>> {
     let mut all: Vec<IdentityRow> = tx.collect(&keys::table(tag::IDENTITY), usize::MAX, decode)?;
-    all.retain(|identity| identity.root != 0 && identity.is_active(now_ms));
+    all.retain(|identity| identity.root != 0);
     Ok(all)
 }
 
@@ -56,7 +57,7 @@ pub(crate) fn report(
 
     let mut awaited = BTreeSet::new();
     let mut occupied = BTreeMap::<u64, Vec<u64>>::new();
-    for identity in confined(tx, now_ms)? {
+    for identity in confined(tx)?.into_iter().filter(|identity| identity.is_active(now_ms)) {
         if !is_removed(tx, identity.root)? {
             if identity.root != base.get() && sees(identity.root)? {
                 occupied.entry(identity.root).or_default().extend(&identity.former_roots);
@@ -141,9 +142,9 @@ pub(crate) fn take_place(
     policy::require_owner(by, dir)?;
     let former = original(s, by, InodeNo(op.former))?;
 
-    let all = confined(&s.tx, s.now.millis())?;
+    let all = confined(&s.tx)?;
     let mut moved = Vec::new();
-    for identity in &all {
+    for identity in all.iter().filter(|identity| identity.is_active(s.now.millis())) {
         if roots_of(identity).any(|root| root == former) && is_removed(&s.tx, identity.root)? {
             moved.push(identity.clone());
         }
@@ -161,8 +162,10 @@ pub(crate) fn take_place(
     }
 
     let may_be_full = op.is_filled && by.cred.is_root();
+    let has_content = dir.attr.size > 0 || dir.attr.has_snapshots;
+    // One that has ended has left its trash there.
     let has_other_users = all.iter().any(|identity| identity.root == dir.attr.ino);
-    if has_other_users || (dir.attr.size > 0 && !may_be_full) || dir.ino() == InodeNo::ROOT {
+    if has_other_users || (has_content && !may_be_full) || dir.ino() == InodeNo::ROOT {
         let text =
             "identities were confined to it, and another directory has its name now: rename that first";
         return refused(ErrorCode::ErrorExists, text);
