@@ -3,12 +3,13 @@
 use super::undo;
 use crate::context::Context;
 use crate::error::{About, CliError};
-use crate::file_access::{Last, Remote, components, join};
+use crate::file_access::{Last, Remote, SYMLINKS_MAX, components, join, missing};
 use crate::output::table;
-use crate::typed_path::Needs;
+use crate::typed_path::{Needs, normalized};
 use crate::{Result, format, json};
 use dfs_client::history::{History, Selection, TrashListing};
-use dfs_client::v1::TrashEntry;
+use dfs_client::v1::{Kind, TrashEntry};
+use dfs_client::{ErrorCode, FsError, InodeNo};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
@@ -57,13 +58,41 @@ pub enum Command {
     },
 }
 
-/// A path as the trash records it. It cannot be resolved, because its directories may be gone.
-fn trash_path(path: &[u8]) -> Result<Vec<u8>> {
-    let names = components(path);
-    if path.is_empty() || names.iter().any(|name| name == b"..") {
-        return Err(CliError::Usage("a path in the trash must not be empty or contain '..'".to_owned()));
+/// An absolute path as the trash records it. Only what precedes a `..` is resolved, because the directories
+/// may be gone. Those of a relative path may be gone even there.
+async fn trash_path(remote: &Remote, absolute: &[u8], typed: &[u8]) -> Result<Vec<u8>> {
+    if absolute.is_empty() {
+        return Err(CliError::Usage("a path in the trash must not be empty".to_owned()));
     }
-    Ok(names.iter().fold(Vec::new(), |path, name| join(&path, name)))
+
+    let mut remaining = components(absolute);
+    let mut path = b"/".to_vec();
+    let mut links = 0;
+    while let Some(name) = remaining.pop_front() {
+        let next = normalized(&join(&path, &name));
+        if name == b".." || !remaining.iter().any(|name| name == b"..") {
+            path = next;
+            continue;
+        }
+
+        match remote.resolve(&next, typed, Last::Keep).await?.and_then(|place| place.attr) {
+            None if typed.starts_with(b"/") => return Err(missing(typed)),
+            Some(link) if link.kind() == Kind::Symlink => {
+                links += 1;
+                if links > SYMLINKS_MAX {
+                    return Err(FsError::from(ErrorCode::ErrorLoop)).about(format::name(typed));
+                }
+
+                let target = remote.client.readlink(InodeNo(link.ino)).await.about(format::name(typed))?;
+                if target.starts_with(b"/") {
+                    path = b"/".to_vec();
+                }
+                remaining = components(&target).into_iter().chain(remaining).collect();
+            }
+            _ => path = next,
+        }
+    }
+    Ok(components(&path).iter().fold(Vec::new(), |path, name| join(&path, name)))
 }
 
 pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result {
@@ -78,11 +107,13 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
     let typed = path.as_bytes();
 
     // An absolute path also has a meaning in the cluster if only the trash has something there.
-    let mut path = trash_path(typed)?;
-    let is_literal = typed.starts_with(b"/")
+    let is_absolute = typed.starts_with(b"/");
+    let mut path = if is_absolute { trash_path(remote, typed, typed).await? } else { Vec::new() };
+    let is_literal = is_absolute
         && (path.is_empty() || !history.list_trash(&path).read(1).await.about(&shown)?.is_empty());
     if !is_literal {
-        path = trash_path(&remote.absolute_as(typed, Needs::FormerEntry, Last::Keep).await?)?;
+        let absolute = remote.absolute_as(typed, Needs::FormerEntry, Last::Keep).await?;
+        path = trash_path(remote, &absolute, typed).await?;
     }
 
     match command {
@@ -92,7 +123,10 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
         }
         Command::Restore { to, all, id, tree, replaced, .. } => {
             let to = match to {
-                Some(to) => trash_path(&remote.absolute(to.as_bytes(), Needs::Parent).await?)?,
+                Some(to) => {
+                    let absolute = remote.absolute(to.as_bytes(), Needs::Parent).await?;
+                    trash_path(remote, &absolute, to.as_bytes()).await?
+                }
                 None => path.clone(),
             };
             let selection = id.map_or(if all { Selection::All } else { Selection::Latest }, Selection::One);

@@ -79,7 +79,9 @@ impl CurrentDir {
 
         // A subshell may have meant it for its parent, and a job may have outlived the shell that it inherits from.
         let Some(top) = callers.last() else { return Ok(None) };
-        if files_in(&self.dir_of(&sessions, top.process)).any(|file| !later.contains(&file)) {
+        if files_in(&self.dir_of(&sessions, top.process))
+            .any(|file| !later.contains(&file) && has_choice(&file))
+        {
             return Err(CliError::Usage(
                 "the last `dfs cd` here was that of another shell or script: give an absolute path, or run \
                  `dfs cd` in this one"
@@ -111,10 +113,11 @@ impl CurrentDir {
         };
 
         let file = self.file_of(&sessions, shell.process);
+        let is_choice = path.is_some();
         let change = Change { by: shell.child, choice: path.map(|path| Choice { path, local: local_dir() }) };
         append(&file, change).about(file.display())?;
 
-        if let Err(error) = self.remove_ended(&sessions, shell.process) {
+        if let Err(error) = self.remove_ended(&sessions, shell.process, is_choice) {
             tracing::debug!(%error, "cannot remove the directories of shells that have ended");
         }
         Ok(())
@@ -128,7 +131,8 @@ impl CurrentDir {
         self.dir_of(sessions, shell).join(format!("{}-{}", shell.birth.pid, shell.birth.ticks))
     }
 
-    fn remove_ended(&self, sessions: &Path, shell: Process) -> io::Result<()> {
+    /// The choice of an ended shell warns the jobs that outlive it, so it stays until another one does that.
+    fn remove_ended(&self, sessions: &Path, shell: Process, with_choices: bool) -> io::Result<()> {
         // Listed before the processes, so that the files of a new shell are not among them.
         let all_sessions: Vec<_> = files_in(sessions).collect();
         let shells: Vec<_> = files_in(&self.dir_of(sessions, shell)).collect();
@@ -139,7 +143,8 @@ impl CurrentDir {
                 fs::remove_dir_all(session)?;
             }
         }
-        shells.iter().filter(|file| !alive.contains(file)).try_for_each(fs::remove_file)
+        let ended = shells.iter().filter(|file| !alive.contains(file));
+        ended.filter(|file| with_choices || !has_choice(file)).try_for_each(fs::remove_file)
     }
 }
 
@@ -164,6 +169,12 @@ fn read(file: &Path) -> io::Result<Vec<Change>> {
         return Ok(Vec::new());
     }
     Ok(serde_json::from_slice(&fs::read(file)?)?)
+}
+
+/// Whether the shell may ever have chosen a directory.
+fn has_choice(file: &Path) -> bool {
+    let Ok(changes) = read(file) else { return true };
+    changes.len() >= CHANGES_MAX || changes.iter().any(|change| change.choice.is_some())
 }
 
 fn append(file: &Path, change: Change) -> io::Result<()> {

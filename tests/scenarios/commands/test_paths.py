@@ -171,3 +171,22 @@ def test_a_cd_that_may_have_been_meant_for_this_shell_is_not_ignored(cluster, to
 def test_cd_and_a_later_move_in_a_mount_are_ambiguous(top, script):
     lines = "dfs -q cd /a; dfs pwd; cd ../b; dfs mkdir new; echo $?; dfs cd; dfs pwd"
     assert script(lines, cwd=top / "source") == ["/a", "2", "/b"]
+
+
+def test_another_shells_cd_without_a_directory_chooses_nothing(top, script):
+    assert script("bash -c 'dfs -q cd; true'; dfs pwd", cwd=top / "a") == ["/a"]
+    assert script("(dfs -q cd /b; true); (dfs -q cd; true); dfs pwd; echo $?", cwd=top / "a") == ["2"]
+
+
+def test_a_path_in_the_trash_may_lead_upwards(cluster, top, dfs):
+    (top / "source/gone").write_text("gone")
+    (top / "link").symlink_to("source/sub")
+    dfs("set", "--trash", "1d", "/source")
+    inside = {"cwd": top / "source/sub"}
+    dfs("rm", "../gone", **inside)
+
+    assert "/source/gone" in dfs("trash", "ls", "..", **inside)
+    assert "/source/gone" in dfs("trash", "ls", "/link/../gone")
+    cluster.refused(1, "No such file", "trash", "empty", "/missing/..")
+    dfs("trash", "restore", "../gone", **inside)
+    assert dfs("cat", "/source/gone") == "gone"
