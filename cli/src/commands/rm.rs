@@ -6,11 +6,15 @@ use crate::error::{About, CliError};
 use crate::file_access::{Last, Remote, base_name, ends_with_dot, missing};
 use crate::typed_path::Needs;
 use crate::{Result, format, json};
-use dfs_client::tree::TreeRemoval;
+use dfs_client::tree::{TreeError, TreeRemoval};
 use dfs_client::v1::Kind;
-use dfs_client::{FileSystem, InodeNo};
+use dfs_client::v1::tree_query::Topic;
+use dfs_client::{ErrorCode, FileSystem, InodeNo};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
+
+/// How many snapshots an error names.
+const SNAPSHOTS_NAMED: usize = 5;
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
@@ -74,15 +78,49 @@ async fn remove_path(
         let dir = fs.inode_by_number(InodeNo(attr.ino)).await.about(place.shown())?;
         let mut removal = TreeRemoval::new(&dir, path);
         let mut each = Each::new();
-        removal.run(|error| each.report(error)).await?;
+        let mut not_empty = Vec::new();
+        let failed = |error: TreeError| {
+            if error.cause.code != ErrorCode::ErrorNotEmpty {
+                return each.report(error);
+            }
+            not_empty.push(error);
+            Ok(())
+        };
+        removal.run(failed).await?;
         *removed += removal.removed();
 
+        for error in not_empty {
+            each.report(explain(remote, error).await)?;
+        }
         each.finish()?;
-        parent.remove_dir(&place.name).await.about(place.shown())?;
+        if let Err(cause) = parent.remove_dir(&place.name).await {
+            return Err(explain(remote, TreeError { path: path.to_vec(), cause }).await);
+        }
     } else {
         return Err(CliError::failed(place.shown(), "Is a directory (-r removes it)"));
     }
 
     *removed += 1;
     Ok(())
+}
+
+/// Names the snapshots that keep a directory from being removed.
+async fn explain(remote: &Remote, error: TreeError) -> CliError {
+    if error.cause.code != ErrorCode::ErrorNotEmpty {
+        return error.into();
+    }
+
+    let report = remote.query_tree(&error.path, Topic::Snapshots, &[]).await;
+    let snapshots = report.map(|report| report.snapshots).unwrap_or_default();
+    if snapshots.is_empty() {
+        return error.into();
+    }
+
+    let mut names: Vec<_> =
+        snapshots.iter().take(SNAPSHOTS_NAMED).map(|one| format::name(&one.name)).collect();
+    if snapshots.len() > SNAPSHOTS_NAMED {
+        names.push(format!("and {} more", snapshots.len() - SNAPSHOTS_NAMED));
+    }
+    let cause = format!("the directory has snapshots ({}): `dfs snapshot rm` deletes them", names.join(", "));
+    CliError::failed(format::name(&error.path), cause)
 }
