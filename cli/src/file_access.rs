@@ -260,6 +260,11 @@ pub fn base_name(path: &[u8]) -> Option<Vec<u8>> {
     components(path).pop_back().filter(|name| name.as_slice() != b"..")
 }
 
+/// The name that a source gets in a target directory. `None`: as for cp(1), it stands for its contents.
+pub fn name_of_copy(source: &[u8]) -> Option<Vec<u8>> {
+    base_name(source).filter(|_| !ends_with_dot(source))
+}
+
 /// Whether the last name of a path is ".".
 pub fn ends_with_dot(path: &[u8]) -> bool {
     path.rsplit(|byte| *byte == b'/').find(|name| !name.is_empty()) == Some(b".")

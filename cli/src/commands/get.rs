@@ -3,7 +3,7 @@
 use crate::context::Context;
 use crate::each::{Each, Written};
 use crate::error::{About, CliError};
-use crate::file_access::{Last, Remote, base_name};
+use crate::file_access::{Last, Remote, name_of_copy};
 use crate::transfer::Progress;
 use crate::transfer::sync::{self, Operand, Request};
 use crate::{Result, format, json};
@@ -55,7 +55,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         let operand = |path: &Vec<u8>| {
             let mut operand = Operand::new(path);
             if options.previews_plain_copy {
-                operand.name = base_name(path);
+                operand.name = name_of_copy(path);
             }
             operand
         };
@@ -124,7 +124,7 @@ async fn get_path(
 
 /// Where a source is written.
 fn local_path(source: &[u8], target: &Path) -> PathBuf {
-    match base_name(source) {
+    match name_of_copy(source) {
         Some(name) if target.is_dir() => target.join(OsStr::from_bytes(&name)),
         _ => target.to_owned(),
     }

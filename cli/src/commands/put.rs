@@ -3,12 +3,12 @@
 use crate::context::Context;
 use crate::each::{Each, Written};
 use crate::error::{About, CliError};
-use crate::file_access::{Remote, base_name};
+use crate::file_access::{Remote, name_of_copy};
 use crate::transfer::Progress;
 use crate::transfer::sync::{self, Operand, Request};
 use crate::{Result, format, json};
 use dfs_client::transfer::{Options, Upload};
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
@@ -46,7 +46,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         let operand = |source: &PathBuf| {
             let mut operand = Operand::new(source.as_os_str().as_bytes());
             if options.previews_plain_copy {
-                operand.name = name_of(source).ok();
+                operand.name = name_of_copy(source.as_os_str().as_bytes());
             }
             operand
         };
@@ -97,7 +97,10 @@ async fn put_all(
         let typed = source.as_os_str().as_bytes();
         progress.bar.set_message(format::name(typed));
         let put = async {
-            let place = remote.destination(target, &name_of(source)?).await?;
+            let place = match name_of_copy(typed) {
+                Some(name) => remote.destination(target, &name).await?,
+                None => remote.file_place(target).await?,
+            };
             if !source.is_dir() && !options.keep_existing {
                 written.claim(typed, &place.path)?;
             }
@@ -107,15 +110,6 @@ async fn put_all(
     }
 
     each.finish()
-}
-
-/// The last name of a local path, "." and ".." resolved.
-fn name_of(source: &Path) -> Result<Vec<u8>> {
-    if let Some(name) = base_name(source.as_os_str().as_bytes()) {
-        return Ok(name);
-    }
-    let full = source.canonicalize().about(source.display())?;
-    Ok(full.file_name().map(OsStr::as_bytes).unwrap_or_default().to_vec())
 }
 
 /// The bytes of a file or of everything below a directory, for the progress bar; what cannot be read counts

@@ -204,3 +204,88 @@ def test_an_overlap_is_found_across_the_roots_of_identities(sandbox):
     cluster.dfs("put", *mirror, f"{confined}/", "/apart")
     cluster.dfs(*as_ann, "get", *mirror, "/", cluster.top / "apart")
     assert (cluster.top / "apart/file").read_text() == "home/ann/file"
+
+
+@pytest.mark.parametrize("transfer", ["put"], indirect=True)
+@pytest.mark.parametrize("flags", ["-a", "-a --update --delete", "-rp", "-rp --update"])
+def test_a_bucket_keeps_its_owner_its_mode_and_its_acls(transfer, flags):
+    write(transfer.source, "new/file", "versioned/file", "plain/file")
+    write(transfer.target, "versioned/.dfs-upload-settings")
+    for name in ("new", "versioned", "plain"):
+        (transfer.target / name).mkdir(exist_ok=True)
+        (transfer.target / name).chmod(0o700)
+    give_to_user(transfer.target)
+    run("setfacl", "-m", "d:u::rwx,d:g::x,d:o::x", transfer.target / "new")
+    run("setfacl", "-m", "u:7:rx", transfer.target / "versioned")
+
+    def permissions():
+        return run("getfacl", "-n", "new", "versioned", cwd=transfer.target).stdout
+
+    before = permissions()
+    transfer(*flags.split(), sources=["new/."], target="new")
+    transfer(*flags.split(), sources=["versioned", "plain"])
+
+    assert permissions() == before
+    assert (transfer.target / "new/file").read_text() == "new/file"
+    transfer(*flags.split(), sources=["plain/."], target="new/below")
+    for name in ("plain", "new/below"):
+        assert mode_of(transfer.target / name) == mode_of(transfer.source / "plain")
+
+
+@pytest.mark.parametrize("transfer", ["put"], indirect=True)
+def test_the_copy_of_an_archived_bucket_follows_its_source(transfer):
+    write(transfer.source, "private/file", "versioned/.dfs-upload-settings")
+    run("setfacl", "-m", "d:u::rwx,d:g::x,d:o::x", transfer.source / "private")
+    transfer("-a")
+
+    run("chmod", "750", "private", "versioned", cwd=transfer.source)
+    transfer("-a", "--update")
+    transfer.assert_equal()
+
+
+@both_engines
+def test_a_file_that_the_user_may_not_write_is_not_replaced(transfer, flags):
+    names = ["foreign", "own"]
+    write(transfer.target, *names, data=b"old")
+    write(transfer.source, *names)
+    give_to_user(transfer.target)
+    os.chown(transfer.target / "foreign", 1001, 1001)
+    (transfer.target / "foreign").chmod(0o600)
+    (transfer.target / "own").chmod(0o444)
+
+    done = transfer.attempt(*flags, sources=names, **UNPRIVILEGED)
+
+    assert (done.returncode, "foreign: Permission denied" in done.stderr) == (1, True), done.stderr
+    assert [(transfer.target / name).read_text() for name in names] == ["old", "own" if flags else "old"]
+
+    transfer(*flags, sources=names)
+    assert [(transfer.target / name).read_text() for name in names] == names
+
+
+def test_a_dot_at_the_end_copies_the_contents(transfer):
+    write(transfer.source, "dir/file")
+    assert transfer.preview("-r", sources=["dir/."]) == [("copy", "file")]
+    transfer("-r", sources=["dir/."])
+    assert names_in(transfer.target) == ["file"]
+
+
+def test_a_newer_file_with_the_same_data_is_no_conflict(transfer):
+    data = os.urandom(9 << 20)
+    write(transfer.source, "same", "other", data=data + b"a")
+    write(transfer.target, "same", data=data + b"a")
+    write(transfer.target, "other", data=data + b"b")
+    number = (transfer.target / "same").stat().st_ino
+
+    done = transfer.attempt("-a", "--update")
+
+    assert (done.returncode, done.stderr.count("\n"), "other: is newer" in done.stderr) == (1, 1, True), done.stderr
+    assert (transfer.target / "other").read_bytes() == data + b"b"
+    kept = (transfer.target / "same").stat()
+    assert (kept.st_ino, kept.st_mtime_ns) == (number, (transfer.source / "same").stat().st_mtime_ns)
+
+
+@pytest.mark.parametrize("owner", ["/source", "/source/sub"])
+def test_rm_names_the_snapshots_that_keep_a_directory(cluster, dfs, owner):
+    dfs("snapshot", "create", owner, "monday")
+    line = f"{owner}: the directory has snapshots (monday): `dfs snapshot rm`"
+    cluster.refused(1, line, "-q", "rm", "-r", "/source")

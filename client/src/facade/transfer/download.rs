@@ -135,6 +135,12 @@ impl Download<'_> {
         let part = temporary_name(name.as_bytes(), rand::random());
         let part = local.with_file_name(OsStr::from_bytes(&part));
         let old = std::fs::symlink_metadata(local).ok().filter(Metadata::is_file);
+        // The rename needs only the right to write the directory.
+        if old.is_some() {
+            let allowed = rustix::fs::accessat(CWD, local, rustix::fs::Access::WRITE_OK, AtFlags::EACCESS);
+            allowed.map_err(std::io::Error::from).about(bytes_of(local))?;
+        }
+
         let file = File::options()
             .write(true)
             .create_new(true)

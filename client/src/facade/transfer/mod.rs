@@ -1,6 +1,7 @@
 //! Parallel transfers between the cluster and local files or pipes. A file gets its name only when it is whole.
 
 mod access;
+mod bucket;
 mod download;
 mod error;
 pub mod overlap;
@@ -9,6 +10,7 @@ mod source;
 mod upload;
 
 pub use access::Access;
+pub use bucket::{is_bucket, is_bucket_default};
 pub use download::Download;
 pub use error::{Cause, TransferError};
 pub use upload::{Destination, Upload, fill};

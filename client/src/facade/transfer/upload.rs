@@ -4,7 +4,7 @@
 use super::error::{About, Cause, Result, TransferError, failed};
 use super::overlap::ClusterOperand;
 use super::source::Source;
-use super::{Control, Options, STEP, bytes_of, refuse_overlap, temporary_name};
+use super::{Control, Options, STEP, bytes_of, is_bucket, refuse_overlap, temporary_name};
 use crate::tree::join;
 use crate::{FileSystem, Inode, InodeNo, OpenFile, OpenFlags, Privileges};
 use bytes::Bytes;
@@ -153,6 +153,11 @@ impl Upload<'_> {
         meta: Option<&Metadata>,
         fill: impl FnOnce(Arc<OpenFile>) -> F,
     ) -> Result {
+        // The rename needs only the right to write the directory.
+        if let Some(attr) = place.attr {
+            Inode { fs: self.fs.clone(), attr }.check_writable().await.about(&place.path)?;
+        }
+
         let client = &self.fs.client;
         let cred = &self.fs.cred;
         let name = temporary_name(&place.name, rand::random());
@@ -250,10 +255,15 @@ impl Upload<'_> {
         Ok(())
     }
 
-    /// Gives a directory the mode and the times of the local one.
+    /// Gives a directory the mode and the times of the local one. A bucket keeps its mode.
     async fn preserve_attributes(&self, ino: InodeNo, local: &Path) -> Result {
         let meta = std::fs::metadata(local).about(bytes_of(local))?;
-        let change = SetAttr { ino: ino.get(), ..preserved(&meta) };
+        let mut change = SetAttr { ino: ino.get(), ..preserved(&meta) };
+
+        let dir = self.fs.inode_by_number(ino).await.about(bytes_of(local))?;
+        if change.mode != Some(dir.attr.mode) && is_bucket(&dir).await.about(bytes_of(local))? {
+            change.mode = None;
+        }
         self.fs.client.setattr(&self.fs.cred, change).await.about(bytes_of(local)).map(drop)
     }
 

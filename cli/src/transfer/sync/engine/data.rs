@@ -69,6 +69,40 @@ impl<S: Tree, T: Tree> Engine<S, T> {
         published.and_then(|id| released.map(|()| id))
     }
 
+    /// Compares two files of the same size. False also if the target's changes meanwhile.
+    pub(super) async fn has_same_data(&self, item: &Item<S>, old: &InodeOf<T>) -> Result<bool> {
+        let is_large = item.inode.stamp.size > STEP as u64;
+        let _slot = if is_large { Some(self.slots.large_files.acquire().await) } else { None };
+        let shown = self.shown(&item.path);
+
+        let input = self.source.open(&item.inode.handle).await.about(&item.origin)?;
+        let compare = async {
+            let copy = self.unless_silent(self.target.open(&old.handle).await, &shown)?;
+            let compared = self.compare_open_files(item, &input, &copy).await;
+            self.target.release(copy).await.about(&shown).and(compared)
+        };
+        let compared = compare.await;
+        let is_same = self.source.release(input).await.about(&item.origin).and(compared)?;
+
+        let now = self.inspect_target(&old.handle, &item.path).await?.stamp;
+        Ok(is_same && (now.size, now.mtime) == (old.stamp.size, old.stamp.mtime))
+    }
+
+    async fn compare_open_files(&self, item: &Item<S>, input: &S::File, copy: &T::File) -> Result<bool> {
+        let mut at = 0;
+        while at < item.inode.stamp.size {
+            self.report.check_running()?;
+            let length = usize::try_from(item.inode.stamp.size - at).map_or(STEP, |rest| rest.min(STEP));
+            let wanted = self.source.read(input, at, length).await.about(&item.origin)?;
+            let found = self.target.read(copy, at, wanted.len()).await.about(self.shown(&item.path))?;
+            if found.is_empty() || !wanted.starts_with(&found) {
+                return Ok(false);
+            }
+            at += found.len() as u64;
+        }
+        Ok(true)
+    }
+
     async fn has_changed(&self, item: &Item<S>) -> Result<bool> {
         let now = self.source.inspect(&item.inode.handle, Detail::Basic).await.about(&item.origin)?;
         Ok(now.stamp != item.inode.stamp)

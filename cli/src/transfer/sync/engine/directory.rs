@@ -8,7 +8,9 @@ use crate::error::{About, CliError};
 use crate::json::TransferAction;
 use crate::transfer::sync::attributes::{Attributes, Step, plan};
 use crate::transfer::sync::tree::{InodeOf, Shape, Tree};
+use dfs_client::transfer::is_bucket_default;
 use dfs_proto::posix::acl;
+use dfs_proto::tree::{S3_ARCHIVE, S3_SETTINGS};
 use futures::future::LocalBoxFuture;
 use futures::{StreamExt, stream};
 use std::rc::Rc;
@@ -35,6 +37,7 @@ impl<S: Tree, T: Tree> Engine<S, T> {
         let is_top = item.path.is_empty();
         let existing =
             if is_top { self.target_at(b"").await? } else { self.target_entry(parent, &item.path).await? };
+        let item = &self.with_permissions_of_bucket(item, existing.as_ref()).await?;
         let dir = Rc::new(match existing {
             Some(existing) if existing.is_dir() => self.enter_directory(item, existing).await?,
             None if is_top => TargetDir::created(None, b""),
@@ -61,6 +64,45 @@ impl<S: Tree, T: Tree> Engine<S, T> {
             current.attributes.mtime = None;
         }
         self.settle(&current, self.wanted(item, &before.attributes), &item.path).await
+    }
+
+    /// A bucket gets only the source's times, unless the source is itself the archive of such a bucket.
+    async fn with_permissions_of_bucket(
+        &self,
+        item: &Item<S>,
+        existing: Option<&InodeOf<T>>,
+    ) -> Result<Item<S>> {
+        let mut item = item.clone();
+        let Some(dir) = existing.filter(|dir| dir.is_dir() && self.options.keeps_modes) else {
+            return Ok(item);
+        };
+
+        let source = &item.inode.attributes;
+        let kept = Attributes { atime: source.atime, mtime: source.mtime, ..dir.attributes.clone() };
+        if kept == *source || is_private_bucket(source) {
+            return Ok(item);
+        }
+
+        if !self.unless_silent(self.target.is_bucket(&dir.handle).await, &self.shown(&item.path))? {
+            return Ok(item);
+        }
+
+        // An earlier run may have brought the hidden files.
+        let is_copy =
+            self.options.archive && !is_private_bucket(&kept) && self.has_bucket_files(&item).await?;
+        if !is_copy {
+            item.inode.attributes = kept;
+        }
+        Ok(item)
+    }
+
+    async fn has_bucket_files(&self, item: &Item<S>) -> Result<bool> {
+        for name in [S3_SETTINGS, S3_ARCHIVE] {
+            if self.source_entry(item, name, self.detail).await?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// If the source has become more private, so must its copy before new files appear in it.
@@ -98,6 +140,7 @@ impl<S: Tree, T: Tree> Engine<S, T> {
                 return Err(CliError::failed(shown, "Not a directory"));
             }
             self.keeps_newer(item, &old)?;
+            self.check_replaceable(&old, &item.path).await?;
             self.remove_name(parent, &item.path, &old).await?;
         }
 
@@ -182,4 +225,8 @@ impl<S: Tree, T: Tree> Engine<S, T> {
             ended.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
         }
     }
+}
+
+fn is_private_bucket(dir: &Attributes) -> bool {
+    dir.xattrs.get(acl::DEFAULT).is_some_and(|value| is_bucket_default(value))
 }

@@ -49,6 +49,12 @@ impl<S: Tree, T: Tree> Engine<S, T> {
             let cause = format!("is a {}, not a {}", format::kind(other.shape.kind), format::kind(kind));
             return Err(CliError::failed(self.shown(&item.path), cause));
         }
+        if let Some(old) = &mut old
+            && self.is_newer_only_by_time(&item, old).await?
+        {
+            // It counts as current from here on. Its attributes still have the time that must be corrected.
+            old.stamp.mtime = item.inode.stamp.mtime;
+        }
         if let Some(old) = &old
             && self.keeps_newer(&item, old)?
         {
@@ -67,6 +73,16 @@ impl<S: Tree, T: Tree> Engine<S, T> {
             return Ok(());
         }
         Box::pin(self.copy(&item, dir, old.as_ref())).await.map(drop)
+    }
+
+    /// Whether a file that would fail the run as newer has the item's data, as after a plain copy.
+    async fn is_newer_only_by_time(&self, item: &Item<S>, old: &InodeOf<T>) -> Result<bool> {
+        let fails_if_newer = self.options.keeps_newer && (self.options.archive || self.options.delete);
+        let may_be_equal = item.inode.is_file() && old.stamp.size == item.inode.stamp.size;
+        if !fails_if_newer || !may_be_equal || !old.is_newer_file_than(&item.inode) {
+            return Ok(false);
+        }
+        Box::pin(self.has_same_data(item, old)).await
     }
 
     /// Whether `--update` leaves a file that is newer than the item. That fails a run that was to make the
@@ -122,7 +138,7 @@ impl<S: Tree, T: Tree> Engine<S, T> {
         old: Option<&InodeOf<T>>,
     ) -> Result<Option<InodeId>> {
         if let Some(old) = old {
-            self.check_unprotected(old, &item.path)?;
+            self.check_replaceable(old, &item.path).await?;
         }
 
         let created = match self.writable(dir).await?.map(|dir| Draft::new(dir, &item.path, old)) {

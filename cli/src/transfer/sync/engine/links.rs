@@ -82,7 +82,7 @@ impl<S: Tree, T: Tree> Engine<S, T> {
         path: &[u8],
     ) -> Result<bool> {
         if let Some(old) = old {
-            self.check_unprotected(old, &item.path)?;
+            self.check_replaceable(old, &item.path).await?;
         }
 
         let Some(dir) = self.writable(dir).await? else { return Ok(true) };

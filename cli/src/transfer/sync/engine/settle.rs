@@ -135,6 +135,18 @@ impl<S: Tree, T: Tree> Engine<S, T> {
         Ok(())
     }
 
+    /// As with rsync, a user may replace a read-only file of their own. A plain copy may not.
+    pub(super) async fn check_replaceable(&self, old: &InodeOf<T>, path: &[u8]) -> Result {
+        self.check_unprotected(old, path)?;
+
+        let user = self.target.user();
+        let is_exempt = user.uid == old.attributes.uid && !self.options.previews_plain_copy;
+        if user.is_root() || is_exempt || !old.is_file() {
+            return Ok(());
+        }
+        self.unless_silent(self.target.check_writable(&old.handle).await, &self.shown(path))
+    }
+
     fn lacks_as_owner(&self, inode: &InodeOf<T>, rights: u32) -> bool {
         let user = self.target.user();
         let lacks_rights = inode.attributes.mode.is_some_and(|mode| mode & rights != rights);

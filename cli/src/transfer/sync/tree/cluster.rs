@@ -6,7 +6,7 @@ use crate::Result;
 use crate::file_access::{Last, Remote};
 use crate::transfer::sync::attributes::{Attributes, STORED_FLAGS, Step};
 use bytes::Bytes;
-use dfs_client::transfer::ranges;
+use dfs_client::transfer::{self, ranges};
 use dfs_client::v1::{Attr, Create, Cred, Kind, SetAttr};
 use dfs_client::{
     DirectoryTurns, ErrorCode, FsError, FsResult, InodeNo, OpenFile, OpenFlags, Privileges, Removal,
@@ -112,6 +112,14 @@ impl Tree for Cluster {
 
     fn is_reserved(name: &[u8]) -> bool {
         [S3_SETTINGS, S3_ARCHIVE].contains(&name)
+    }
+
+    async fn is_bucket(&self, dir: &InodeNo) -> TreeResult<bool> {
+        Ok(transfer::is_bucket(&self.remote.fs().inode_by_number(*dir).await?).await?)
+    }
+
+    async fn check_writable(&self, inode: &InodeNo) -> TreeResult {
+        Ok(self.remote.fs().inode_by_number(*inode).await?.check_writable().await?)
     }
 
     async fn resolve(&self, path: &[u8], follow: bool) -> Result<Option<InodeNo>> {

@@ -149,6 +149,12 @@ pub trait Tree: 'static {
         false
     }
 
+    /// Whether a directory is an S3 bucket, which keeps its permissions.
+    async fn is_bucket(&self, _dir: &Self::Handle) -> TreeResult<bool> {
+        Ok(false)
+    }
+
+    async fn check_writable(&self, inode: &Self::Handle) -> TreeResult;
     async fn resolve(&self, path: &[u8], follow: bool) -> Result<Option<Self::Handle>>;
     async fn lookup(
         &self,

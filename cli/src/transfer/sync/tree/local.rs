@@ -65,6 +65,13 @@ impl Tree for Local {
         true
     }
 
+    async fn check_writable(&self, inode: &Handle) -> TreeResult {
+        on_inode(inode, |inode| {
+            Ok(fs::accessat(CWD, path_of(inode), fs::Access::WRITE_OK, AtFlags::EACCESS)?)
+        })
+        .await
+    }
+
     async fn resolve(&self, path: &[u8], follow: bool) -> Result<Option<Handle>> {
         let flags = if follow { OFlags::empty() } else { OFlags::NOFOLLOW };
         hold(CWD, path, flags).about(format::name(path))
