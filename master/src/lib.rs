@@ -57,6 +57,7 @@ use tokio::task::JoinHandle;
 pub use config::{Config, ConfigError};
 pub use dfs_master_raft::{self as raft, storage};
 pub use dfs_master_state as state;
+pub use first_start::record_earlier_start;
 pub use leader::audit_settings::AuditSettings;
 pub use leader::confined_settings::ConfinedSettings;
 pub use storage::start_error::StartError;

@@ -32,7 +32,8 @@ struct Arguments {
     #[arg(long, value_name = "FILE", default_value = Config::DEFAULT_PATH, global = true)]
     config: PathBuf,
 
-    /// Check the configuration and the files it names, then exit
+    /// Check the configuration and the files it names, then exit; if the master has run before, record that
+    /// beside the cluster key
     #[arg(long)]
     check_config: bool,
 
@@ -191,6 +192,8 @@ fn main() -> ExitCode {
         if let Err(error) = config.encryption.wrapping_key_file_contents(&env) {
             return fail(USAGE, &error.0);
         }
+
+        dfs_master::record_earlier_start(&config);
         println!("{}: valid, cluster {}", arguments.config.display(), config.key.cluster_id());
         return ExitCode::SUCCESS;
     }
