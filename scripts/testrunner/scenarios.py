@@ -97,6 +97,7 @@ EXTRA_PACKAGES = {
     "gateway/clients": {"aws": "awscli", "s3cmd": "s3cmd", "rclone": "rclone"},
     "console": {"chromium": "chromium", "unzip": "unzip"},
     "console/access_pages": {"aws": "awscli", "rclone": "rclone"},
+    "defaults/slow_drain": {"strace": "strace"},
     "history/snapshot_mounts": {"restic": "restic"},
     "history/versions": {"vim": "vim", "git": "git"},
     "history/wrong_clock": {"faketime": "faketime"},

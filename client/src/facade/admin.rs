@@ -11,6 +11,7 @@ use dfs_transport::tls::Credential;
 use dfs_transport::tls::credential::PrivateKey;
 use dfs_transport::tls::renewal::Renewer;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::time::timeout;
 
 /// A connection to the leading master. Its methods fail with `ErrorAccess` without the admin role, and with
@@ -70,16 +71,26 @@ impl Admin {
     }
 
     /// Drains, undrains or removes a chunk daemon, by its id in [`Admin::status`]. A drain continues in the
-    /// background. It is refused if it would lower the write quorum of the cluster or of a file.
+    /// background. It is refused if it would lower the write quorum of the cluster or of a file. To know that,
+    /// the leader may read all inodes, and this call waits for it.
     pub async fn change_node(&self, node: u64, change: Change) -> FsResult<()> {
-        self.call(v1::ChangeNodeRequest { node, change: change.into(), ..Default::default() }).await.map(drop)
+        self.send_node_change(node, change, false).await
     }
 
     /// [`Admin::change_node`], also if that lowers a write quorum.
     pub async fn force_node_change(&self, node: u64, change: Change) -> FsResult<()> {
-        let request =
-            v1::ChangeNodeRequest { node, change: change.into(), force: true, ..Default::default() };
-        self.call(request).await.map(drop)
+        self.send_node_change(node, change, true).await
+    }
+
+    /// A repeated request would begin the leader's scan again, so this one has no time limit. The connection's
+    /// keep-alive notices a leader that has stopped.
+    async fn send_node_change(&self, node: u64, change: Change, force: bool) -> FsResult<()> {
+        let client = dfs_admin::Client::new(self.env.clone(), self.client.masters(), self.client.policy())
+            .with_response_timeout(Duration::MAX);
+
+        let request = v1::ChangeNodeRequest { node, change: change.into(), force, ..Default::default() };
+        client.call(request).await?;
+        Ok(())
     }
 
     /// The intrusion alerts, both open and closed.
