@@ -189,6 +189,13 @@ async fn verify(context: &Context, file: Option<&Path>, key: &KeyFile) -> Result
             context.output.text("more files are damaged\n")?;
         }
 
+        for path in &reply.unchecked_files {
+            context.output.text(&format!("not checked: {}\n", format::name(path)))?;
+        }
+        if reply.has_more_unchecked_files {
+            context.output.text("more files were not checked\n")?;
+        }
+
         let found = chunks.saturating_sub(missing_chunks);
         context.output.text(&format!(
             "{name}: {files} files as of log entry {index}; {found} of {chunks} chunks found\n"
@@ -203,7 +210,8 @@ async fn verify(context: &Context, file: Option<&Path>, key: &KeyFile) -> Result
     if unchecked_chunks > 0 {
         failures.push(format!(
             "{unchecked_chunks} of {chunks} chunks could not be checked: verify again when all chunk \
-             daemons, disks and tiers are back"
+             daemons, disks and tiers are back; give up a dead daemon that will not return with \
+             `dfs node drain --force ID`"
         ));
     }
 

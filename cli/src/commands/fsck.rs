@@ -111,18 +111,19 @@ pub async fn run(context: &Context, args: Args) -> Result {
     }
 }
 
-/// What to do about the problems. It suggests a removal only if everything has answered.
+/// What to do about the problems. It suggests a removal only if everything has answered or is given up.
 fn advice(last: &FsckReply, repair: bool) -> &'static str {
-    let is_complete = last.away == 0 && last.unchecked_files == 0;
+    let is_complete = last.down_daemons == 0 && last.unchecked_files == 0;
 
     if last.lost_files > 0 && is_complete {
         "the files named above have lost data: bring back their chunk daemons or disks, \
          or restore or remove the files"
     } else if last.lost_files > 0 {
-        "some files named above may have lost data: check again when all chunk daemons and tiers are back"
+        "some files named above may have lost data: check again when all chunk daemons and tiers are back; \
+         give up a dead daemon that will not return with `dfs node drain --force ID`"
     } else if last.unchecked_files > 0 {
         "the files named above could not be checked: check again when their chunk daemons, disks or tiers \
-         are back"
+         are back; give up a dead daemon that will not return with `dfs node drain --force ID`"
     } else if repair {
         "they could not be repaired, or their repair is still running"
     } else {

@@ -79,6 +79,10 @@ pub struct BackupVerified {
     pub damaged_files: Vec<String>,
     /// Whether there are more such files.
     pub more_damaged_files: bool,
+    /// The paths of up to 100 other files with data in `unchecked_chunks`, as of the backup.
+    pub unchecked_files: Vec<String>,
+    /// Whether there are more such files.
+    pub more_unchecked_files: bool,
 }
 
 impl From<&v1::VerifyBackupReply> for BackupVerified {
@@ -92,12 +96,14 @@ impl From<&v1::VerifyBackupReply> for BackupVerified {
             missing_chunks: reply.missing_chunks,
             unchecked_chunks: reply.unchecked_chunks,
             problems: reply.problems.clone(),
-            damaged_files: reply
-                .damaged_files
-                .iter()
-                .map(|path| String::from_utf8_lossy(path).into_owned())
-                .collect(),
+            damaged_files: texts(&reply.damaged_files),
             more_damaged_files: reply.has_more_damaged_files,
+            unchecked_files: texts(&reply.unchecked_files),
+            more_unchecked_files: reply.has_more_unchecked_files,
         }
     }
+}
+
+fn texts(paths: &[impl AsRef<[u8]>]) -> Vec<String> {
+    paths.iter().map(|path| String::from_utf8_lossy(path.as_ref()).into_owned()).collect()
 }

@@ -2,11 +2,13 @@
 //! the chunk's own replicas.
 
 use super::manager::ChunkManager;
+use super::nodes::Nodes;
 use super::placement::{Health, Holder};
 use super::repair::plan::ReplicaFault;
 use super::replicas;
 use super::tiers::health;
 use bytes::Bytes;
+use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::v1::{ChunkState, Form, Locator};
 use dfs_proto::{ChunkId, NodeId};
 use std::collections::BTreeMap;
@@ -41,6 +43,26 @@ impl Member {
     /// The holders that may have it, if only damaged.
     pub fn sources(&self) -> impl Iterator<Item = &Holder> {
         self.holders.iter().filter(|holder| self.faults.get(&holder.node).is_none_or(|fault| !fault.missing))
+    }
+
+    /// Whether no holder has it, nor can have it again when a daemon or a disk is back.
+    pub fn is_lost(&self, nodes: &Nodes) -> bool {
+        let lacks_it = |node: NodeId| {
+            let is_missing = self.faults.get(&node).is_some_and(|fault| fault.missing);
+            nodes.is_given_up(node) || (is_missing && !nodes.lacks_disk(node))
+        };
+        self.holders.iter().all(|holder| lacks_it(holder.node))
+    }
+
+    /// Whether it is open, and its only undamaged replicas are on daemons that are away and may return. A seal
+    /// would then give those up, and keep the damaged ones.
+    pub fn must_stay_open(&self, nodes: &Nodes) -> bool {
+        let is_here = |holder: &Holder| nodes.is_attached(holder.node) && holder.health != Health::Dead;
+
+        self.state.phase() == Phase::Open
+            && !self.faults.is_empty()
+            && !self.undamaged().any(is_here)
+            && self.undamaged().any(|holder| !nodes.is_given_up(holder.node))
     }
 
     /// The holders whose file has no known fault.
@@ -95,6 +117,12 @@ impl Stripe {
     pub fn is_readable_from(&self, counts: impl Fn(&Holder) -> bool) -> bool {
         self.members.iter().filter(|member| member.sources().any(&counts)).count()
             >= self.chunk.form().data.max(1) as usize
+    }
+
+    /// Whether too few of its local files are left, even when all daemons and disks are back.
+    pub fn is_lost(&self, nodes: &Nodes) -> bool {
+        let left = self.members.iter().filter(|member| !member.is_lost(nodes)).count();
+        left < self.chunk.form().data.max(1) as usize
     }
 
     /// Whether so many fragments are lost or damaged that a range may be beyond repair.

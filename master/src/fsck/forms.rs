@@ -2,7 +2,7 @@
 //! recorded by then.
 
 use super::lost_files::{Loss, Lost};
-use super::{AT_ONCE, Replies, lacks_disk, read_chunks, report};
+use super::{AT_ONCE, Replies, read_chunks, report};
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::stripe::Stripe;
 use crate::chunks::tiers::health;
@@ -83,8 +83,7 @@ async fn check_chunk(
 
     if !is_local && objects != Ok(true) {
         let objects_are_unchecked = objects.is_err() && !is_damaged;
-        let may_return =
-            stripe.is_readable_from(|_| true) || objects_are_unchecked || is_on_absent_disk(manager, &stripe);
+        let may_return = objects_are_unchecked || !stripe.is_lost(&manager.nodes);
         return (problem, Some((id, if may_return { Loss::Unchecked } else { Loss::Certain })));
     }
 
@@ -101,10 +100,6 @@ async fn check_chunk(
         problem = Some(format!("chunk {id}: its data could not be authenticated"));
     }
     (problem, None)
-}
-
-fn is_on_absent_disk(manager: &ChunkManager, stripe: &Stripe) -> bool {
-    stripe.members.iter().flat_map(|member| &member.holders).any(|holder| lacks_disk(manager, holder.node))
 }
 
 /// Checks that each object has its full length, or with `deep` every block. False: the chunk is in no tier.

@@ -6,6 +6,7 @@ use crate::chunks::manager::ChunkManager;
 use crate::leader::store_failed;
 use crate::state::{self, Kv};
 use dfs_proto::v1::FsckReply;
+use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::{ChunkId, FsError, FsResult, InodeNo};
 use std::collections::{BTreeMap, BTreeSet};
 use std::{io, mem};
@@ -16,7 +17,7 @@ const FILES_MAX: usize = 1000;
 /// What is known of a chunk that could not be read. The worst is last.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Loss {
-    /// A daemon, a disk or a tier that may have it is unavailable.
+    /// A daemon, a disk or a tier that may have it is unavailable, or its seal waits for space.
     Unchecked,
     /// All that is left of it is damaged or incomplete.
     Possible,
@@ -112,11 +113,14 @@ fn describe(kv: &dyn Kv, lost: &Lost) -> io::Result<Vec<String>> {
             _ => name,
         };
 
-        let condition = if loss == Loss::Unchecked {
+        let row = state::chunk_state(kv, chunk)?.unwrap_or_default();
+        let condition = if loss == Loss::Unchecked && row.phase() == Phase::Fenced {
+            format!("could not be checked: chunk {chunk} waits for a chunk daemon, a disk or free space")
+        } else if loss == Loss::Unchecked {
             format!("could not be checked: a chunk daemon, disk or tier with chunk {chunk} is unavailable")
         } else if loss == Loss::Possible {
             format!("may lack bytes: no chunk daemon has all of chunk {chunk}")
-        } else if state::chunk_state(kv, chunk)?.is_some_and(|state| state.form.is_some()) {
+        } else if row.form.is_some() {
             format!("has lost bytes: too few fragments or objects of chunk {chunk} are left")
         } else {
             format!("has lost bytes: no replica of chunk {chunk} is left")

@@ -6,7 +6,8 @@
 //! fault again. The check then repeats, because one correction may expose another fault, and rows that
 //! changed during a check are left to the next one. Finally the check waits until the faulty replicas are
 //! re-replicated. Where no replica is left, it names the affected files instead. Data on a daemon or in a tier
-//! that does not answer is neither sound nor lost: its files are named as not checked.
+//! that does not answer is neither sound nor lost: its files are named as not checked, until the operator gives
+//! that daemon up.
 
 mod forms;
 mod lost_files;
@@ -28,7 +29,7 @@ use crate::namespace::state::Namespace;
 use crate::state;
 use dfs_proto::limits::{COPY_WAIT_MS, SLOWEST_COPY};
 use dfs_proto::v1::chunk_state::Phase;
-use dfs_proto::v1::{ChunkState, FsckReply, VerifyOrder, order};
+use dfs_proto::v1::{ChunkState, FsckReply, OrderDone, VerifyOrder, order};
 use dfs_proto::{ByteLen, ChunkId, FsResult, NodeId};
 use futures::StreamExt;
 use lost_files::{Loss, Lost};
@@ -131,6 +132,9 @@ async fn check(
     let files = lost.report(manager, &mut reply).await?;
     report(replies, &mut reply, &files).await?;
 
+    let is_down = |node: NodeId| is_away(manager, node) && !manager.nodes.is_given_up(node);
+    reply.down_daemons =
+        manager.daemons().iter().filter(|daemon| is_down(NodeId(daemon.node))).count() as u64;
     reply.done = true;
     send(replies, &mut reply).await
 }
@@ -155,13 +159,13 @@ async fn check_chunks(
 ) -> LeaderResult<Vec<repair::FaultyReplica>> {
     let lost = &mut lost.chunks;
     let mut replicas = Vec::new();
+    let mut parked = Vec::new();
     for chunk in chunks {
         let id = ChunkId(chunk.chunk);
         let is_sealed = chunk.phase() == Phase::Sealed;
         if !is_sealed && manager.tasks.is_parked(id) {
             // A file may be waiting for the seal even if the chunk has no committed data.
-            let is_any_away = chunk.nodes.iter().any(|node| is_away(manager, NodeId(*node)));
-            lost.insert(id, if is_any_away { Loss::Unchecked } else { Loss::Possible });
+            parked.push(async move { (id, unsealed::judge_parked(manager, chunk, deep).await) });
         } else if chunk.form().has_replicas() && replicas::is_needed(manager, chunk) {
             reply.lacking += u64::from(is_sealed && chunk.nodes.len() < chunk.wanted_replicas as usize);
             let length = ByteLen(chunk.committed);
@@ -170,6 +174,8 @@ async fn check_chunks(
             lost.extend((chunk.form.is_none() && !chunk.is_fragment()).then_some((id, Loss::Certain)));
         }
     }
+
+    lost.extend(futures::stream::iter(parked).buffer_unordered(AT_ONCE).collect::<Vec<_>>().await);
 
     let mut asked = futures::stream::iter(replicas)
         .map(|(chunk, length, node, is_sealed)| async move {
@@ -189,9 +195,9 @@ async fn check_chunks(
         reply.replicas += 1;
         figures.replicas.store(reply.replicas, Ordering::Relaxed);
         let may_return = match &found {
-            Replica::Away => Some(true),
+            Replica::Away => Some(!manager.nodes.is_given_up(node)),
             Replica::Faulty(fault, _) if fault.away || fault.missing => {
-                Some(fault.away || lacks_disk(manager, node))
+                Some(fault.away || manager.nodes.lacks_disk(node))
             }
             // Other replicas may have the bytes that are corrupt in this one.
             Replica::Whole | Replica::Faulty(..) => None,
@@ -249,21 +255,16 @@ fn is_away(manager: &ChunkManager, node: NodeId) -> bool {
     !manager.nodes.is_attached(node) || manager.nodes.health(node) == Health::Dead
 }
 
-/// Whether a replica that a daemon misses may be on a disk of it that has failed or is not mounted.
-fn lacks_disk(manager: &ChunkManager, node: NodeId) -> bool {
-    manager.nodes.read_heartbeat(node, |beat| beat.dirs.iter().any(|dir| dir.failed)) == Some(true)
-}
-
 /// Has a daemon read a replica of this length.
 async fn verify(
     manager: &ChunkManager,
     node: NodeId,
     order: VerifyOrder,
     length: ByteLen,
-) -> Result<(), OrderError> {
+) -> Result<OrderDone, OrderError> {
     let wait = Duration::from_millis(COPY_WAIT_MS) + Duration::from_secs(length.get() / SLOWEST_COPY);
     let op = order::Op::Verify(order);
-    manager.nodes.order(manager.leader.number, node, &op, Instant::now() + wait).await.map(drop)
+    manager.nodes.order(manager.leader.number, node, &op, Instant::now() + wait).await
 }
 
 /// Checks a replica of a sealed chunk.
@@ -277,7 +278,7 @@ async fn check_replica(
     let mut whole = replicas::check_replica(manager, id, node).await;
     if whole && deep {
         let order = VerifyOrder { chunk: id.get(), ..VerifyOrder::default() };
-        let verified = verify(manager, node, order, length).await;
+        let verified = verify(manager, node, order, length).await.map(drop);
         whole = replicas::confirms_replica(manager, id, node, verified)
             && chunks::reencrypt::is_authentic(manager, id, node).await;
     }

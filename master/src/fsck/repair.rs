@@ -161,12 +161,25 @@ impl FaultyReplica {
         listed && (has_fault || unsealed::is_unsealed(manager, self.chunk))
     }
 
+    /// Whether the check left its chunk open, because a holder is away. No repair comes then.
+    fn is_deferred(&self, manager: &ChunkManager) -> bool {
+        replicas::read(manager, self.chunk).is_some_and(|state| state.phase() == v1::chunk_state::Phase::Open)
+    }
+
     /// What it means for the chunk that no connected daemon has a good replica.
     fn loss(&self, manager: &ChunkManager) -> Loss {
         let member = Member::of(manager, replicas::read(manager, self.chunk).unwrap_or_default());
-        let is_any_away =
-            member.undamaged().next().is_some() || member.faults.values().any(|fault| fault.away);
-        if is_any_away { Loss::Unchecked } else { Loss::Possible }
+        let may_return = |node: NodeId| match member.faults.get(&node) {
+            _ if manager.nodes.is_given_up(node) => false,
+            Some(fault) => fault.away || (fault.missing && manager.nodes.lacks_disk(node)),
+            None => true,
+        };
+
+        if member.holders.iter().any(|holder| may_return(holder.node)) {
+            Loss::Unchecked
+        } else {
+            Loss::Possible
+        }
     }
 
     /// Whether a connected daemon has a replica of the chunk with no known fault, or it is part of a stripe.
@@ -203,7 +216,7 @@ pub async fn await_replicas(
             end = Instant::now() + patience;
         }
 
-        if faulty.is_empty() || Instant::now() >= end {
+        if faulty.iter().all(|faulty| faulty.is_deferred(manager)) || Instant::now() >= end {
             break;
         }
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -186,7 +186,12 @@ fn carry_out(memory: &mut Memory, order: Order) -> OrderDone {
             memory.sealed.remove(&delete.chunk);
         }
         order::Op::Verify(verify) => {
-            done.length = memory.sealed.get(&verify.chunk).copied().unwrap_or(0);
+            done.length = memory
+                .sealed
+                .get(&verify.chunk)
+                .or_else(|| memory.lengths.get(&verify.chunk))
+                .copied()
+                .unwrap_or(0);
         }
         order::Op::Copy(copy) if CAPACITY - memory.taken < copy.length => {
             done.failure = Some(FsError::new(ErrorCode::ErrorNoSpace, "its disk is full").into());

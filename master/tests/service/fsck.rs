@@ -175,6 +175,27 @@ async fn a_file_is_named_of_which_only_synced_bytes_wait_for_a_daemon() {
     master.shutdown().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_short_replica_of_an_open_chunk_is_found_though_its_daemon_only_tells_the_length() {
+    let dir = tempfile::tempdir().unwrap();
+    let master = start(dir.path()).await;
+    let address = master.address().to_owned();
+    let daemons = daemons(&address, &[1]).await;
+    let mut writer = client(&address).await;
+    writer.stay_alive();
+
+    let access = alloc(&mut writer, 1).await.remove(0);
+    let ino = writer.create("open", true).await.ino;
+    assert_eq!(commit(&mut writer, ino, &access, 100).await, ErrorCode::ErrorOk);
+    daemons[0].hold(access.chunk, 100);
+    assert_eq!(fsck(&address, false).await.problems, Vec::<String>::new());
+
+    daemons[0].hold(access.chunk, 99);
+    let reply = fsck(&address, false).await;
+    assert!(reply.problems.iter().any(|line| line.ends_with("is damaged")), "{reply:?}");
+    master.shutdown().await;
+}
+
 /// Asks until an answer brings a lease.
 async fn eventually_leased(client: &mut Client, ino: u64, op: query::Op) {
     for _ in 0..200 {

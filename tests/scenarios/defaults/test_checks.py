@@ -1,5 +1,6 @@
 """fsck, health and the check of a backup cover open chunks, and tell lost data from unavailable data."""
 
+import json
 import os
 
 import pytest
@@ -91,6 +92,104 @@ def test_data_on_a_dead_daemon_is_not_called_lost(sandbox):
     cluster.start("chunkd-1")
     cluster.wait_for("all is checked", lambda: cluster.succeeds("fsck", "--deep"))
     samples.verify()
+
+
+def assert_advice(cluster, text):
+    cluster.refused(1, text, "fsck", may_print=True)
+
+
+def store_file(cluster, is_open):
+    """Stores /file, in an open chunk or in a sealed one."""
+    if is_open:
+        write_synced(cluster.mount() / "file", os.urandom(MIB))
+    else:
+        Samples(cluster).put("file")
+        cluster.restart("master-1")
+
+
+def verify_backup(cluster):
+    report = json.loads(cluster.dfs("--json", "backup", "verify", cluster.home / "backup", check=False).stdout)
+    return report["damaged_files"], report["unchecked_files"]
+
+
+@pytest.mark.parametrize("is_open", [False, True])
+def test_data_on_a_daemon_that_is_given_up_is_lost(sandbox, is_open):
+    cluster = Cluster(sandbox, chunkds=1, settings={"replicas": 1, "dead_after_s": 10}).up()
+    store_file(cluster, is_open)
+    back_up(cluster)
+
+    cluster.kill("chunkd-1")
+    cluster.wait_for("the scanner knows that it is dead", lambda: cluster.status()["under_replicated"])
+    assert_advice(cluster, "will not return with `dfs node drain --force ID`")
+    assert verify_backup(cluster) == ([], ["/file"])
+    assert "not checked: /file" in cluster.dfs("backup", "verify", cluster.home / "backup", check=False).stdout
+    assert cluster.status()["lost_chunks"] == 0
+
+    cluster.dfs("node", "drain", "--force", cluster.node_id("chunkd-1"))
+    cluster.wait_for("the chunk counts as lost", lambda: cluster.status()["lost_chunks"] == 1)
+    assert_advice(cluster, "restore or remove the files")
+    assert verify_backup(cluster) == (["/file"], [])
+
+
+@pytest.mark.parametrize("is_open", [False, True])
+def test_data_on_an_unmounted_disk_is_not_called_lost(sandbox, is_open):
+    cluster = Cluster(sandbox, chunkds=1, settings={"replicas": 1})
+    cluster.configure("chunkd-1", {"data": [cluster.data("chunkd-1"), cluster.data("chunkd-1b")]})
+    cluster.up()
+    store_file(cluster, is_open)
+    back_up(cluster)
+
+    (replica,) = replicas(cluster, "/file")
+    disk = replica.parents[2]
+    cluster.stop("chunkd-1")
+    disk.rename(cluster.home / "unmounted")
+    cluster.start("chunkd-1")
+    cluster.wait_shown("its disk is not mounted")
+
+    # It finds the replica missing, and has an open chunk sealed.
+    assert not cluster.succeeds("fsck")
+    if is_open:
+        cluster.wait_shown("wait for a daemon that has all their bytes")
+    else:
+        cluster.wait_for("the chunk counts as unavailable", lambda: cluster.status()["unavailable_chunks"])
+    assert_nothing_is_called_lost(cluster)
+
+
+def test_fsck_gives_up_no_replica_that_is_only_away(sandbox):
+    cluster = Cluster(sandbox, chunkds=2, settings={"replicas": 2}).up()
+    data = os.urandom(MIB)
+    write_synced(cluster.mount() / "file", data)
+    corrupt(replicas(cluster, "/file")[0])
+
+    cluster.kill("chunkd-2")
+    assert f"{cluster.node_id('chunkd-1')} is damaged" in cluster.dfs("fsck", "--deep", check=False).stdout
+    cluster.wait_for("the scanner knows that it is dead", lambda: cluster.status()["under_replicated"])
+
+    done = cluster.dfs("fsck", "--deep", "--repair", check=False)
+    assert "could not be checked" in done.stderr, done
+    assert "1 replicas are on unavailable chunk daemons" in done.stderr, done
+
+    cluster.start("chunkd-2")
+    cluster.wait_for("the replica is replaced", lambda: cluster.succeeds("fsck", "--deep"))
+    cluster.kill("chunkd-2")
+    cluster.dfs("get", "/file", cluster.home / "copy")
+    assert (cluster.home / "copy").read_bytes() == data
+
+
+def test_fsck_advises_no_removal_while_any_daemon_is_down(sandbox):
+    cluster = Cluster(sandbox, chunkds=2, settings={"replicas": 1}).up()
+    Samples(cluster).put("file")
+    (replica,) = replicas(cluster, "/file")
+    (other,) = set(cluster.chunkds) - {replica.parents[2].name}
+    cluster.restart("master-1")
+
+    replica.unlink()
+    cluster.restart(replica.parents[2].name)
+    assert_advice(cluster, "restore or remove the files")
+
+    cluster.kill(other)
+    cluster.wait_for("it is down", lambda: any(node["state"] != "up" for node in cluster.status()["nodes"]))
+    assert_advice(cluster, "may have lost data: check again")
 
 
 def test_data_in_an_unreachable_tier_is_not_called_lost(sandbox):

@@ -11,8 +11,8 @@ use crate::leader::context::MasterContext;
 use crate::state;
 use dfs_bucket::chunk_objects::ChunkObjects;
 use dfs_proto::v1::backup_store_request::Op;
-use dfs_proto::v1::{ChunkLengths, ChunkState, ErrorCode, TiersRow, VerifyBackupReply};
-use dfs_proto::{ChunkId, FsError, FsResult};
+use dfs_proto::v1::{ChunkLengths, ChunkState, ErrorCode, NodeStatus, TiersRow, VerifyBackupReply};
+use dfs_proto::{ChunkId, FsError, FsResult, NodeId};
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -21,7 +21,7 @@ use std::sync::atomic::Ordering;
 const PAGE: usize = 512;
 /// The most chunks, and the most daemons, that are named.
 const PROBLEMS_MAX: usize = 100;
-/// The most missing chunks whose files are looked for.
+/// The most missing chunks, and the most unchecked ones, whose files are looked for.
 const MISSING_MAX: usize = 1 << 16;
 
 #[derive(Default)]
@@ -29,6 +29,7 @@ pub struct Findings {
     /// With the chunks and the problems filled in.
     pub reply: VerifyBackupReply,
     pub missing: BTreeSet<u64>,
+    pub unchecked: BTreeSet<u64>,
 }
 
 /// The result of the search for a chunk, with the problem.
@@ -40,7 +41,7 @@ enum Search {
 }
 
 /// Counts a chunk.
-fn record(Findings { reply, missing }: &mut Findings, chunk: u64, search: Search) {
+fn record(Findings { reply, missing, unchecked }: &mut Findings, chunk: u64, search: Search) {
     reply.chunks += 1;
     let problem = match search {
         Search::Found => return,
@@ -51,6 +52,9 @@ fn record(Findings { reply, missing }: &mut Findings, chunk: u64, search: Search
             problem
         }
         Search::Unchecked(cause) => {
+            if unchecked.len() < MISSING_MAX {
+                unchecked.insert(chunk);
+            }
             reply.unchecked_chunks += 1;
             format!("it could not be checked: {cause}")
         }
@@ -73,7 +77,7 @@ pub async fn check(backups: &Backups, source: Source) -> FsResult<Findings> {
     while let Some((page, rest)) = pages.read(env).await? {
         let VerifyBackupReply { chunks, missing_chunks, .. } = findings.reply;
         let found = search_daemons(manager, &page.chunks, &mut errors).await;
-        let lacks_disks = manager.daemons().iter().any(|daemon| daemon.failed_directories > 0);
+        let lacks_disks = expected_daemons(manager).iter().any(|daemon| daemon.failed_directories > 0);
         judge_local(&mut findings, &page, &found, errors.is_empty() && !lacks_disks);
         lacks_local |= findings.reply.missing_chunks > missing_chunks;
         check_tiered(manager, &mut findings, &page).await?;
@@ -86,6 +90,13 @@ pub async fn check(backups: &Backups, source: Source) -> FsResult<Findings> {
         findings.reply.problems.extend(errors.into_values().take(PROBLEMS_MAX));
     }
     Ok(findings)
+}
+
+/// The daemons that are not given up.
+fn expected_daemons(manager: &ChunkManager) -> Vec<NodeStatus> {
+    let mut daemons = manager.daemons();
+    daemons.retain(|daemon| !manager.nodes.is_given_up(NodeId(daemon.node)));
+    daemons
 }
 
 async fn check_tiered(
@@ -144,7 +155,7 @@ async fn search_daemons(
     chunks: &[Needed],
     errors: &mut BTreeMap<u64, String>,
 ) -> BTreeSet<u64> {
-    let mut daemons = manager.daemons();
+    let mut daemons = expected_daemons(manager);
     let mut found = BTreeSet::new();
 
     for is_listed in [true, false] {

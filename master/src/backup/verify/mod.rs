@@ -18,6 +18,7 @@ use crate::encryption::WrappingKey;
 use crate::pacer::Pacer;
 use crate::state::automatic_backups;
 use crate::storage::checkpoint::RowIter;
+use bytes::Bytes;
 use dfs_proto::limits::BACKUP_PROGRESS_MS;
 use dfs_proto::v1::{ErrorCode, VerifyBackupReply, VerifyBackupRequest};
 use dfs_proto::{FsError, FsResult, NodeId};
@@ -81,10 +82,15 @@ pub async fn run(
     // No master starts from it, so the clock does not matter.
     let restored = restore.finish(&master.env, prepared, true).await.map_err(unusable)?;
 
-    let data::Findings { reply, missing } = data::check(backups, source.clone()).await?;
-    let has_more_chunks = reply.missing_chunks - reply.unchecked_chunks > missing.len() as u64;
-    let open = move || source.open("damaged files").map(RowIter::from);
-    let damaged = master.env.blocking(move || paths::Damaged::find(open, &missing)).await?;
+    let data::Findings { reply, missing, unchecked } = data::check(backups, source.clone()).await?;
+    let has_more_missing = reply.missing_chunks - reply.unchecked_chunks > missing.len() as u64;
+    let has_more_unchecked = reply.unchecked_chunks > unchecked.len() as u64;
+
+    let find_files = move || {
+        let open = || source.open("damaged files").map(RowIter::from);
+        Ok((paths::Damaged::find(open, &missing)?, paths::Damaged::find(open, &unchecked)?))
+    };
+    let (damaged, unchecked) = master.env.blocking(find_files).await?;
 
     // Freeing large files takes long.
     let remove = move || {
@@ -93,13 +99,17 @@ pub async fn run(
     };
     master.env.blocking(remove).await?;
 
-    let damaged_files = damaged.paths().map(Into::into).collect();
+    let damaged_files: Vec<Bytes> = damaged.paths().map(Bytes::from).collect();
+    let unchecked_files =
+        unchecked.paths().map(Bytes::from).filter(|path| !damaged_files.contains(path)).collect();
     Ok(VerifyBackupReply {
         id,
         index: restored.index,
         files: restored.files,
         damaged_files,
-        has_more_damaged_files: damaged.has_more || has_more_chunks,
+        has_more_damaged_files: damaged.has_more || has_more_missing,
+        unchecked_files,
+        has_more_unchecked_files: unchecked.has_more || has_more_unchecked,
         ..reply
     })
 }

@@ -419,6 +419,20 @@ impl Nodes {
         self.table().nodes.get(&node).is_none_or(|node| now.saturating_sub(node.seen) >= gone)
     }
 
+    /// Whether the operator has given a daemon up: it is dead, drained and not under maintenance. Its replicas
+    /// are not expected back.
+    pub fn is_given_up(&self, node: NodeId) -> bool {
+        let now = self.clock.boot();
+        self.table().nodes.get(&node).is_some_and(|node| {
+            node.health(now) == Health::Dead && node.row.draining && node.maintenance_left(now).is_none()
+        })
+    }
+
+    /// Whether a replica that a daemon misses may be on a disk of it that has failed or is not mounted.
+    pub fn lacks_disk(&self, node: NodeId) -> bool {
+        self.read_heartbeat(node, |beat| beat.dirs.iter().any(|dir| dir.failed)) == Some(true)
+    }
+
     /// The daemons for placement to choose from.
     pub fn candidates(&self) -> Vec<Candidate> {
         self.candidates_for(ByteLen(0))

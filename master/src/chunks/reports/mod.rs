@@ -9,6 +9,7 @@ mod spool;
 
 use super::manager::ChunkManager;
 use super::reconcile::{Report, evaluate};
+use super::stripe::Member;
 use super::task_queue::Task;
 use super::{nodes, repair};
 use crate::leader::store_failed;
@@ -265,7 +266,10 @@ fn check_found(manager: &ChunkManager, node: NodeId, found: &[ChunkFound], is_de
                 } else if manager.repairs.mark_faulty(id, node, false) {
                     tracing::error!(chunk = %id, node = nodes::hex(node), "a replica is damaged");
                 }
-                if chunk.is_some_and(|chunk| chunk.phase() != Phase::Sealed) {
+                if let Some(chunk) = &chunk
+                    && chunk.phase() != Phase::Sealed
+                    && !Member::of(manager, chunk.clone()).must_stay_open(&manager.nodes)
+                {
                     manager.tasks.seal(id, false);
                 }
                 repair::consider(manager, id);

@@ -25,7 +25,7 @@ pub struct ScanSummary {
     pub surplus: u64,
     /// Chunks that are fenced and not sealed yet.
     pub fenced: u64,
-    /// Sealed chunks with live bytes that no daemon has, not even one that is down.
+    /// Chunks with live bytes that no daemon has, nor may have once it or its disk is back.
     pub lost: u64,
     /// Erasure-coded chunks that depend on one host.
     pub dependence: Dependence,
@@ -65,6 +65,11 @@ pub(super) fn count(scan_summary: &mut ScanSummary, nodes: &Nodes, chunk: &Chunk
     }
     scan_summary.surplus += u64::from(chunk.phase() == Phase::Sealed && chunk.nodes.len() > wanted);
     scan_summary.unavailable += u64::from(has_no_daemon(nodes, chunk));
+
+    // Its seal waits for ever, so repair never sees it.
+    if chunk.phase() != Phase::Sealed && chunk.nodes.iter().all(|node| nodes.is_given_up(NodeId(*node))) {
+        scan_summary.lost += 1;
+    }
 }
 
 /// Counts a needed chunk that has a form. The status of its tier says whether its objects can be read.
@@ -80,14 +85,14 @@ pub(super) fn count_stripe(scan_summary: &mut ScanSummary, nodes: &Nodes, stripe
     scan_summary.dependence.note(nodes, stripe);
     if stripe.chunk.form().tier == 0 {
         scan_summary.unavailable += u64::from(!stripe.is_readable_from(|holder| !nodes.is_gone(holder.node)));
-        scan_summary.lost += u64::from(stripe.chunk.live > 0 && !stripe.is_readable_from(|_| true));
+        scan_summary.lost += u64::from(stripe.chunk.live > 0 && stripe.is_lost(nodes));
     }
 }
 
 /// Counts a replicated chunk with live bytes that repair has no source for. It is not lost while a daemon
-/// that is down may have it.
+/// that is down, or a disk that is not mounted, may have it.
 pub(super) fn count_without_source(scan_summary: &mut ScanSummary, nodes: &Nodes, member: &Member) {
-    if member.sources().next().is_none() {
+    if member.is_lost(nodes) {
         scan_summary.lost += 1;
     } else if !has_no_daemon(nodes, &member.state) {
         // Otherwise `count` has counted it.

@@ -96,7 +96,7 @@ impl ChunkScanner {
             let Some(last) = page.last().filter(|_| page.len() == PAGE) else { break };
             after = ChunkId(last.chunk);
             dead_daemons.queue_page(&self.manager);
-            if pages.is_multiple_of(INTERIM_PAGES) {
+            if is_interim_due(pages) {
                 self.report_interim(scan);
             }
             tokio::time::sleep(PAUSE).await;
@@ -166,6 +166,11 @@ impl ChunkScanner {
     }
 }
 
+/// Also after the first full page, because until then the empty summary of a new leader looks like health.
+const fn is_interim_due(pages: u64) -> bool {
+    pages == 1 || pages.is_multiple_of(INTERIM_PAGES)
+}
+
 fn is_below_quorum(manager: &ChunkManager, chunk: &ChunkState) -> bool {
     chunk.nodes.len() < write_quorum::required(manager, 0, chunk.wanted_replicas)
 }
@@ -173,8 +178,25 @@ fn is_below_quorum(manager: &ChunkManager, chunk: &ChunkState) -> bool {
 /// Whether a chunk is open although it can take no more appends, or although it needs another replica: only
 /// sealed chunks are repaired. A parked fenced chunk waits for its daemons.
 fn should_seal(manager: &ChunkManager, chunk: &ChunkState, candidates: &[Candidate]) -> bool {
-    chunk.phase() == Phase::Open
-        && (chunk.committed >= chunk.capacity
-            || !manager.sessions.exists(SessionId(chunk.session))
-            || needs_another(chunk, &manager.nodes.holders(chunk), candidates))
+    if chunk.phase() != Phase::Open {
+        return false;
+    }
+    if chunk.committed >= chunk.capacity || !manager.sessions.exists(SessionId(chunk.session)) {
+        return true;
+    }
+
+    let member = Member::of(manager, chunk.clone());
+    let needs_repair = !member.faults.is_empty() || needs_another(chunk, &member.holders, candidates);
+    needs_repair && !member.must_stay_open(&manager.nodes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_scan_reports_as_soon_as_it_needs_a_second_page() {
+        let due: Vec<u64> = (1..=2 * INTERIM_PAGES).filter(|pages| is_interim_due(*pages)).collect();
+        assert_eq!(due, [1, INTERIM_PAGES, 2 * INTERIM_PAGES]);
+    }
 }
