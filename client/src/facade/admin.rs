@@ -107,6 +107,11 @@ impl Admin {
         self.call(v1::ClearAlertRequest { id, spare_history: true, ..Default::default() }).await.map(drop)
     }
 
+    /// [`Admin::clear_alert`], also if a history allowance then deletes what the alert protects.
+    pub async fn force_clear_alert(&self, id: u64) -> FsResult<()> {
+        self.call(v1::ClearAlertRequest { id, ..Default::default() }).await.map(drop)
+    }
+
     /// Passes each block of the audit log to `each`, from `since_ms` (Unix time) to the log's present end.
     ///
     /// # Errors

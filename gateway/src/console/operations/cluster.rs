@@ -239,8 +239,9 @@ request! {
 pub async fn clear_alert(user: User, Form(request): Form<AlertRequest>) -> Reply {
     let admin = user.admin()?;
     let id = request.id?.unwrap_or(0);
-    match admin.ask(v1::ClearAlertRequest { id, spare_history: !request.force, ..Default::default() }).await {
-        Ok(_) => Ok(Json(())),
+    let cleared = if request.force { admin.force_clear_alert(id).await } else { admin.clear_alert(id).await };
+    match cleared {
+        Ok(()) => Ok(Json(())),
         Err(error) if error.code == ErrorCode::ErrorInvalid && !request.force => {
             Err(needs_force(&error.message))
         }
