@@ -458,7 +458,7 @@ fn shows(defect: Defect) -> (Scenario, &'static str, u64) {
     match defect {
         Defect::NoGrace => (Scenario::Failovers, "no order", 17),
         Defect::LateInvalidation => (Scenario::Shared, "no order", 1),
-        Defect::GrantedTwice => (Scenario::Shared, "no order", 4),
+        Defect::GrantedTwice => (Scenario::Shared, "no order", 5),
         Defect::AckBeforeSync => (Scenario::World, "I1:", 50),
         Defect::CommittedUnsynced => (Scenario::World, "I1:", 2),
         Defect::CutEarly => (Scenario::World, "I1:", 2),
@@ -486,7 +486,7 @@ fn shows(defect: Defect) -> (Scenario, &'static str, u64) {
         Defect::HolesUnlisted => (Scenario::Mirrors, "I24:", 1),
         Defect::LeaderLeaseEndless => (Scenario::PausedLeaders, "I5:", 1),
         Defect::LeaderLeaseExtendsSessions => (Scenario::PausedLeaders, "I5:", 19),
-        Defect::LostLockUnfenced => (Scenario::Outages, "I18:", 4),
+        Defect::LostLockUnfenced => (Scenario::Outages, "I18:", 7),
         Defect::TimedOutDataDropped => (Scenario::Outages, "I19:", 7),
     }
 }

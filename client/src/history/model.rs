@@ -68,7 +68,10 @@ impl Model {
         let ends_stickiness = is_sticky && (self.attr.mode & STICKY == 0 || gains_owner);
         let regains_privilege = !is_dir(&self.attr) && self.attr.mode & !live.attr.mode & PRIVILEGED != 0;
 
-        opens_new_files || ends_stickiness || regains_privilege || self.permissions().exceed(&live.permissions(), rights)
+        opens_new_files
+            || ends_stickiness
+            || regains_privilege
+            || self.permissions().exceed(&live.permissions(), rights)
     }
 
     /// What to restore in place of `live`, which it [opens](Self::opens).
