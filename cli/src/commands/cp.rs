@@ -184,7 +184,13 @@ impl Copier<'_> {
             self.remote.history().clone_attrs(&source, &copy).await.about(&subject)?;
             let result = self.remote.client.getattr(InodeNo(copy.ino)).await.about(&subject)?;
             self.check_owner_kept(&source, &result, &place);
-            let is_more_permissive = result.mode & !source.mode != 0;
+
+            let allowed = if result.has_acl {
+                source.mode
+            } else {
+                self.mode_without_acl(&source).await.about(&subject)?
+            };
+            let is_more_permissive = result.mode & !allowed != 0;
             if is_more_permissive {
                 return Err(CliError::failed(
                     subject,
@@ -205,6 +211,13 @@ impl Copier<'_> {
         }
     }
 
+    async fn mode_without_acl(&self, source: &Attr) -> FsResult<u32> {
+        if !source.has_acl {
+            return Ok(source.mode);
+        }
+        self.remote.fs().inode_by_number(InodeNo(source.ino)).await?.mode_without_acl().await
+    }
+
     async fn create_copy(&self, source: &Attr, place: &Place) -> FsResult<Attr> {
         let client = &self.remote.client;
         let cred = &self.remote.cred;
@@ -214,7 +227,7 @@ impl Copier<'_> {
         let mode = if self.args.preserve {
             0o700
         } else {
-            source.mode & 0o1777 | if source.kind() == Kind::Dir { 0o700 } else { 0 }
+            self.mode_without_acl(source).await? & 0o1777 | if source.kind() == Kind::Dir { 0o700 } else { 0 }
         };
 
         let parent = place.parent.get();

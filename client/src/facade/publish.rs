@@ -60,6 +60,15 @@ impl Inode {
         self.set_access(old, access).await
     }
 
+    /// The mode for a copy that does not get this inode's ACL: see [`Access::mode_without_acl`].
+    ///
+    /// # Errors
+    /// The ACL cannot be read.
+    pub async fn mode_without_acl(&self) -> FsResult<u32> {
+        let access = Access { mode: self.attr.mode, ..self.access().await? };
+        Ok(access.mode_without_acl())
+    }
+
     pub(super) async fn access(&self) -> FsResult<Access> {
         let Attr { uid, gid, mode, has_acl, .. } = self.attr;
         let acl = if has_acl { self.xattr(acl::ACCESS).await? } else { None };

@@ -72,6 +72,40 @@ def test_a_preserved_mode_opens_a_file_to_no_other_group_or_acl_entry(transfer, 
         assert [mode_of(transfer.target / name) for name in names] == [0o700, 0o700, 0o760, 0o760]
 
 
+@pytest.mark.parametrize("flags", ["-r", "-rp", "-r --update", "-rp --update", "cp"])
+def test_a_copy_without_its_sources_acl_grants_no_more_than_that_acl(transfer, flags):
+    acls = {
+        "shared": ("u:7:r,g::-,o::-", 0o600),
+        "masked": ("u:7:rw,g::rw,m::r,o::-", 0o640),
+        "denied-user": ("u:7:-,g::r,o::r", 0o600),
+        "denied-group": ("g:7:-,g::r,o::r", 0o640),
+        "old": ("u:7:r,g::-,o::-", 0o600),
+        "dir": ("u:7:rx,g::-,o::-", 0o700),
+        ".": ("u:7:rx,g::-,o::-", 0o700),
+    }
+    source = (transfer.mounted if flags == "cp" else transfer.source) / "tree"
+    copy = (transfer.mounted if flags == "cp" else transfer.target) / "copy"
+    write(source, "shared", "masked", "denied-user", "denied-group", "old", "dir/file")
+    for name, (acl, _) in acls.items():
+        run("setfacl", "-m", acl, source / name)
+
+    def copied_modes():
+        if flags == "cp":
+            transfer.cluster.dfs("cp", "-r", transfer.typed(f"{source}/."), transfer.typed(copy))
+        else:
+            transfer(*flags.split(), sources=["tree/."], target="copy")
+        return {name: mode_of(copy / name) for name in acls}
+
+    expected = {name: mode for name, (_, mode) in acls.items()}
+    assert copied_modes() == expected
+
+    # With --update, one file is replaced, and the others are compared.
+    write(source, "old", data=b"changed")
+    os.utime(source / "old")
+    assert copied_modes() == expected
+    assert (copy / "old").read_text() == "changed"
+
+
 def test_a_policy_beyond_an_identitys_bounds_does_not_stop_its_put(sandbox):
     cluster = LocalCluster(sandbox)
     cluster.up("--chunkds", "1")

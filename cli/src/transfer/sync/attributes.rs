@@ -3,8 +3,9 @@
 //! After each step of a plan, the inode grants nothing that neither its old nor its new attributes grant.
 
 use crate::json::NotKept;
+use dfs_client::transfer::Access;
 use dfs_client::v1::{Cred, Timestamp};
-use dfs_proto::posix::acl::{self, Acl, Tag};
+use dfs_proto::posix::acl;
 use dfs_proto::posix::attr::{CAPABILITY, FLAG_APPEND, FLAG_IMMUTABLE, FLAG_NOATIME};
 use std::collections::BTreeMap;
 
@@ -42,6 +43,16 @@ pub enum Step {
 impl Attributes {
     pub fn is_protected(&self) -> bool {
         self.flags & PROTECTING_FLAGS != 0
+    }
+
+    pub fn access(&self) -> Access {
+        let acl = self.xattrs.get(acl::ACCESS).cloned();
+        Access { uid: self.uid, gid: self.gid, mode: self.mode.unwrap_or(0), acl }
+    }
+
+    /// The mode for a copy that does not get the ACL.
+    pub fn mode_without_acl(&self) -> Option<u32> {
+        self.mode.map(|mode| Access { mode, ..self.access() }.mode_without_acl())
     }
 
     /// Gives up what only root could set on an inode that has `current`.
@@ -124,26 +135,9 @@ impl Attributes {
         lost
     }
 
-    /// With an ACL, the group's bits are only a mask, and a named entry may deny what others are allowed.
     fn drop_acl(&mut self) {
-        let Some((value, mode)) = self.xattrs.remove(acl::ACCESS).zip(self.mode) else { return };
-        let Ok(Some(list)) = Acl::parse(&value) else {
-            self.mode = Some(mode & !0o77);
-            return;
-        };
-
-        let mut group = (mode >> 3) & 0o7;
-        let mut others = mode & 0o7;
-        for entry in list.entries() {
-            let granted = entry.perm & (mode >> 3);
-            if matches!(entry.tag, Tag::User | Tag::GroupObj) {
-                group &= granted;
-            }
-            if matches!(entry.tag, Tag::User | Tag::Group) {
-                others &= granted;
-            }
-        }
-        self.mode = Some(mode & !0o77 | (group << 3) | others);
+        self.mode = self.mode_without_acl();
+        self.xattrs.remove(acl::ACCESS);
     }
 }
 

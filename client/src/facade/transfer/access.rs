@@ -1,4 +1,4 @@
-//! The permissions that a file takes over from the one that it replaces. No I/O.
+//! The permissions that a file takes over from its source, or from the one that it replaces. No I/O.
 //!
 //! Only root can give a file away, and a user only to a group of their own. So the new file may have another
 //! owner or group, and must still be open to the same users.
@@ -54,6 +54,30 @@ impl Access {
         } else {
             source_mode
         }
+    }
+
+    /// The mode for a copy that does not get the ACL, with which nobody gains a right. With an ACL, the group
+    /// bits are only a mask, and a named entry may deny what the group or others are allowed.
+    #[must_use]
+    pub fn mode_without_acl(&self) -> u32 {
+        if self.acl.is_none() {
+            return self.mode;
+        }
+        let Ok(Some(list)) = self.list() else { return self.mode & !0o77 };
+
+        let mask = self.mode >> 3 & 0o7;
+        let mut group = mask;
+        let mut others = self.mode & 0o7;
+        for entry in list.entries() {
+            let granted = entry.perm & mask;
+            if matches!(entry.tag, Tag::User | Tag::GroupObj) {
+                group &= granted;
+            }
+            if matches!(entry.tag, Tag::User | Tag::Group) {
+                others &= granted;
+            }
+        }
+        self.mode & !0o77 | group << 3 | others
     }
 
     /// The mode for a file of another group, with which nobody gains a right.

@@ -2,11 +2,10 @@
 
 use super::error::{About, Cause, Result, TransferError, failed};
 use super::overlap::ClusterOperand;
-use super::{Access, Control, Options, STEP, bytes_of, ranges, refuse_overlap, temporary_name};
+use super::{Access, Control, Options, STEP, bytes_of, local_access, ranges, refuse_overlap, temporary_name};
 use crate::tree::{Walk, join};
 use crate::{FileSystem, Inode, InodeNo, OpenFile, OpenFlags};
 use bytes::Bytes;
-use dfs_proto::limits::XATTR_VALUE_MAX;
 use dfs_proto::posix::acl;
 use dfs_proto::v1::{Attr, ErrorCode, Kind, Timestamp};
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, XattrFlags};
@@ -141,12 +140,9 @@ impl Download<'_> {
             allowed.map_err(std::io::Error::from).about(bytes_of(local))?;
         }
 
-        let file = File::options()
-            .write(true)
-            .create_new(true)
-            .mode(if old.is_some() { 0o600 } else { attr.mode & 0o777 })
-            .open(&part)
-            .about(bytes_of(local))?;
+        let mode = if old.is_some() { 0o600 } else { self.without_acl(path, attr).await?.mode & 0o777 };
+        let file =
+            File::options().write(true).create_new(true).mode(mode).open(&part).about(bytes_of(local))?;
 
         let file = Arc::new(file);
         let work = async {
@@ -154,6 +150,9 @@ impl Download<'_> {
                 old.as_ref().map(|old| take_over(&file, local, old)).transpose().about(bytes_of(local))?;
 
             let mut attr = self.copy_pieces(path, InodeNo(attr.ino), &file, local).await?;
+            if self.options.preserve {
+                attr = self.without_acl(path, &attr).await?;
+            }
             if let Some(access) = inherited {
                 attr.mode = access.preserved_mode(attr.mode, attr.gid);
             }
@@ -171,6 +170,13 @@ impl Download<'_> {
         result?;
         self.control.observer.file_done();
         Ok(())
+    }
+
+    /// The attributes for a copy, which does not get the ACL.
+    async fn without_acl(&self, path: &[u8], attr: &Attr) -> Result<Attr> {
+        let source = Inode { fs: self.fs.clone(), attr: *attr };
+        let mode = source.mode_without_acl().await.about(path)?;
+        Ok(Attr { mode, has_acl: false, ..*attr })
     }
 
     /// Size (a hole at the end was not written), mode and times.
@@ -259,8 +265,7 @@ impl Download<'_> {
         jobs: mpsc::Sender<Job>,
         directories: &RefCell<Vec<(Attr, PathBuf)>>,
     ) -> Result {
-        make_directory(local, attr)?;
-        directories.borrow_mut().push((*attr, local.to_owned()));
+        self.copy_directory(path, attr, local, directories).await?;
 
         let top = Inode { fs: self.fs.clone(), attr: *attr };
         let mut walk = Walk::of(top, (path.to_vec(), local.to_owned()));
@@ -299,15 +304,29 @@ impl Download<'_> {
                     if jobs.send(Job { attr: inode.attr, path, local }).await.is_err() {
                         return Ok(());
                     }
-                } else if let Err(error) = make_directory(&local, &inode.attr) {
+                } else if let Err(error) = self.copy_directory(&path, &inode.attr, &local, directories).await
+                {
                     self.control.record(Err(error));
                 } else {
-                    directories.borrow_mut().push((inode.attr, local.clone()));
                     walk.descend(inode, (path, local));
                 }
             }
         }
 
+        Ok(())
+    }
+
+    /// Makes one directory, and notes it in `directories`.
+    async fn copy_directory(
+        &self,
+        path: &[u8],
+        attr: &Attr,
+        local: &Path,
+        directories: &RefCell<Vec<(Attr, PathBuf)>>,
+    ) -> Result {
+        let attr = self.without_acl(path, attr).await?;
+        make_directory(local, &attr)?;
+        directories.borrow_mut().push((attr, local.to_owned()));
         Ok(())
     }
 }
@@ -324,14 +343,8 @@ fn take_over(file: &File, local: &Path, old: &Metadata) -> Result<Access, Cause>
         }
     }
 
-    let mut value = vec![0; XATTR_VALUE_MAX];
-    let acl = match rustix::fs::lgetxattr(local, acl::ACCESS, &mut value[..]) {
-        Ok(length) => Some(value[..length].to_vec()),
-        Err(Errno::NODATA | Errno::OPNOTSUPP) => None,
-        Err(error) => return Err(Cause::Local(error.into())),
-    };
+    let access = local_access(old, |value| rustix::fs::lgetxattr(local, acl::ACCESS, value))?;
     let new = file.metadata()?;
-    let access = Access { uid: old.uid(), gid: old.gid(), mode: old.mode(), acl };
     let access = access.handed_to(new.uid(), new.gid())?;
 
     let replaced = match &access.acl {

@@ -16,10 +16,14 @@ pub use error::{Cause, TransferError};
 pub use upload::{Destination, Upload, fill};
 
 use crate::FileSystem;
+use dfs_proto::limits::XATTR_VALUE_MAX;
 use error::{About, Result, failed};
 use futures::StreamExt;
 use overlap::{ClusterOperand, LocalOperand, Symlink};
+use rustix::io::Errno;
+use std::fs::Metadata;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use tokio::sync::{mpsc, watch};
 
@@ -117,6 +121,20 @@ pub async fn refuse_overlap(fs: &FileSystem, local: &Path, in_cluster: ClusterOp
         Some(_) => Err(failed(bytes_of(local), Cause::Overlap)),
         None => Ok(()),
     }
+}
+
+/// Who may use a local file, whose access ACL `get_acl` reads.
+fn local_access(
+    meta: &Metadata,
+    get_acl: impl FnOnce(&mut [u8]) -> rustix::io::Result<usize>,
+) -> std::io::Result<Access> {
+    let mut value = vec![0; XATTR_VALUE_MAX];
+    let acl = match get_acl(&mut value) {
+        Ok(length) => Some(value[..length].to_vec()),
+        Err(Errno::NODATA | Errno::OPNOTSUPP) => None,
+        Err(error) => return Err(error.into()),
+    };
+    Ok(Access { uid: meta.uid(), gid: meta.gid(), mode: meta.mode() & 0o777, acl })
 }
 
 fn bytes_of(local: &Path) -> &[u8] {

@@ -4,10 +4,11 @@
 use super::error::{About, Cause, Result, TransferError, failed};
 use super::overlap::ClusterOperand;
 use super::source::Source;
-use super::{Control, Options, STEP, bytes_of, is_bucket, refuse_overlap, temporary_name};
+use super::{Control, Options, STEP, bytes_of, is_bucket, local_access, refuse_overlap, temporary_name};
 use crate::tree::join;
 use crate::{FileSystem, Inode, InodeNo, OpenFile, OpenFlags, Privileges};
 use bytes::Bytes;
+use dfs_proto::posix::acl;
 use dfs_proto::v1::{Attr, Create, ErrorCode, Kind, SetAttr, Timestamp};
 use std::cell::RefCell;
 use std::fs::{File, Metadata};
@@ -85,7 +86,10 @@ impl Upload<'_> {
         let file = File::open(local).about(bytes_of(local))?;
         let meta = file.metadata().about(bytes_of(local))?;
         let meta = &meta;
-        self.replace(place, meta.mode() & 0o777, Some(meta), |open| async move {
+        let access = local_access(meta, |value| rustix::fs::fgetxattr(&file, acl::ACCESS, value));
+        let mode = access.about(bytes_of(local))?.mode_without_acl();
+
+        self.replace(place, mode, Some(meta), |open| async move {
             if meta.len() > 0 {
                 self.copy_pieces(&Source::new(file, meta, local), &open).await
             } else {
@@ -182,7 +186,7 @@ impl Upload<'_> {
 
             let size = fill(Arc::clone(&open)).await?;
             client.flush(&open).await.about(&place.path)?;
-            self.finish(&entry.attr, size, meta, place).await?;
+            self.finish(&entry.attr, size, mode, meta, place).await?;
             client
                 .rename(cred, place.parent, &name, place.parent, &place.name, false, false)
                 .await
@@ -208,7 +212,14 @@ impl Upload<'_> {
     }
 
     /// Size (a hole at the end was not written), mode and times.
-    async fn finish(&self, attr: &Attr, size: u64, meta: Option<&Metadata>, place: &Destination) -> Result {
+    async fn finish(
+        &self,
+        attr: &Attr,
+        size: u64,
+        mode: u32,
+        meta: Option<&Metadata>,
+        place: &Destination,
+    ) -> Result {
         let kept = meta.filter(|_| self.options.preserve);
         let now = self.fs.client.getattr(InodeNo(attr.ino)).await.about(&place.path)?;
         if now.size == size && kept.is_none() {
@@ -219,7 +230,7 @@ impl Upload<'_> {
             ino: attr.ino,
             size: (now.size != size).then_some(size),
             by_handle: true,
-            ..kept.map(preserved).unwrap_or_default()
+            ..kept.map(|meta| preserved(meta, mode)).unwrap_or_default()
         };
         if let Some(source) = kept
             && place.attr.is_some()
@@ -258,7 +269,8 @@ impl Upload<'_> {
     /// Gives a directory the mode and the times of the local one. A bucket keeps its mode.
     async fn preserve_attributes(&self, ino: InodeNo, local: &Path) -> Result {
         let meta = std::fs::metadata(local).about(bytes_of(local))?;
-        let mut change = SetAttr { ino: ino.get(), ..preserved(&meta) };
+        let mode = directory_mode(local, &meta)?;
+        let mut change = SetAttr { ino: ino.get(), ..preserved(&meta, mode) };
 
         let dir = self.fs.inode_by_number(ino).await.about(bytes_of(local))?;
         if change.mode != Some(dir.attr.mode) && is_bucket(&dir).await.about(bytes_of(local))? {
@@ -354,7 +366,7 @@ impl Upload<'_> {
             name: place.name.clone().into(),
             kind: Kind::Dir.into(),
             // Without the owner's rights nothing could be put into it.
-            mode: (meta.mode() & 0o777) | 0o700,
+            mode: directory_mode(local, &meta)? | 0o700,
             umask: if self.options.preserve { 0 } else { self.umask },
             exclusive: true,
             ..Create::default()
@@ -411,7 +423,7 @@ impl Upload<'_> {
             renamed.about(&place.path)?;
         }
         if self.options.preserve {
-            let times = SetAttr { ino: link.attr.ino, mode: None, ..preserved(&meta) };
+            let times = SetAttr { ino: link.attr.ino, mode: None, ..preserved(&meta, 0) };
             client.setattr(cred, times).await.about(&place.path)?;
         }
 
@@ -420,12 +432,18 @@ impl Upload<'_> {
     }
 }
 
-/// Mode and times of a local file or directory. What set-user-id and set-group-id mean depends on an owner
-/// that is not kept.
-fn preserved(meta: &Metadata) -> SetAttr {
+/// The permission bits for the copy of a local directory, which does not get the ACL.
+fn directory_mode(local: &Path, meta: &Metadata) -> Result<u32> {
+    let access = local_access(meta, |value| rustix::fs::getxattr(local, acl::ACCESS, value));
+    Ok(access.about(bytes_of(local))?.mode_without_acl())
+}
+
+/// The permission bits `mode`, with the sticky bit and the times of a local file or directory. What
+/// set-user-id and set-group-id mean depends on an owner that is not kept.
+fn preserved(meta: &Metadata, mode: u32) -> SetAttr {
     let stamp = |seconds, nanos: i64| Timestamp { seconds, nanos: u32::try_from(nanos).unwrap_or(0) };
     SetAttr {
-        mode: Some(meta.mode() & 0o1777),
+        mode: Some(meta.mode() & 0o1000 | mode),
         atime: Some(stamp(meta.atime(), meta.atime_nsec())),
         mtime: Some(stamp(meta.mtime(), meta.mtime_nsec())),
         ..SetAttr::default()

@@ -36,7 +36,8 @@ impl<S: Tree, T: Tree> Engine<S, T> {
     ) -> Result<InodeId> {
         // The file may have waited long for its turn, and an open makes other clients commit their writes.
         if self.has_changed(item).await? {
-            item.inode = self.source.inspect(&item.inode.handle, self.detail).await.about(&item.origin)?;
+            item.inode =
+                self.source.inspect(&item.inode.handle, self.source_detail).await.about(&item.origin)?;
         }
         if let Some(rest) = rest_of_tick(item.inode.stamp.ctime, SystemTime::now()) {
             tokio::time::sleep(rest).await;

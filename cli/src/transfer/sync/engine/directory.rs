@@ -98,7 +98,7 @@ impl<S: Tree, T: Tree> Engine<S, T> {
 
     async fn has_bucket_files(&self, item: &Item<S>) -> Result<bool> {
         for name in [S3_SETTINGS, S3_ARCHIVE] {
-            if self.source_entry(item, name, self.detail).await?.is_some() {
+            if self.source_entry(item, name, self.source_detail).await?.is_some() {
                 return Ok(true);
             }
         }
@@ -178,7 +178,7 @@ impl<S: Tree, T: Tree> Engine<S, T> {
                 visits.buffer_unordered(ENTRIES_AT_ONCE).filter_map(std::future::ready).collect().await;
 
             for name in subdirectories {
-                match self.report.record(self.source_entry(item, &name, self.detail).await).flatten() {
+                match self.report.record(self.source_entry(item, &name, self.source_detail).await).flatten() {
                     Some(child) if child.inode.is_dir() => self.start_directory(child, dir, tasks).await,
                     Some(child) => self.report.progress.record(self.sync_entry(child, dir).await),
                     None => {}
@@ -196,7 +196,7 @@ impl<S: Tree, T: Tree> Engine<S, T> {
         dir: &TargetDir<T>,
     ) -> Option<Vec<u8>> {
         let _slot = self.slots.entries.acquire().await;
-        let item = self.report.record(self.source_entry(parent, &name, self.detail).await)??;
+        let item = self.report.record(self.source_entry(parent, &name, self.source_detail).await)??;
         if item.inode.is_dir() {
             return Some(name);
         }

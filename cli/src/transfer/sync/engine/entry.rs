@@ -225,7 +225,7 @@ impl<S: Tree, T: Tree> Engine<S, T> {
             }
         }
 
-        let Access { mode, acl, .. } = access_of(&old).handed_to(current.uid, current.gid)?;
+        let Access { mode, acl, .. } = old.access().handed_to(current.uid, current.gid)?;
         let xattrs = acl.into_iter().map(|value| (acl::ACCESS.to_vec(), value)).collect();
         for step in plan(&current, &Attributes { mode: Some(mode), xattrs, ..current.clone() }) {
             self.target.apply(new, &step).await?;
@@ -240,7 +240,7 @@ impl<S: Tree, T: Tree> Engine<S, T> {
         }
 
         let file = self.target.inspect(&file.handle, Detail::Access).await.about(self.shown(&item.path))?;
-        let access = access_of(&file.attributes);
+        let access = file.attributes.access();
         wanted.mode = wanted.mode.map(|mode| access.preserved_mode(mode, item.inode.attributes.gid));
         Ok(())
     }
@@ -250,9 +250,4 @@ impl<S: Tree, T: Tree> Engine<S, T> {
         let removed = self.target.remove(draft.dir, &draft.name, false).await;
         removed.inspect_err(|error| tracing::warn!(%error, "cannot remove a temporary file")).is_ok()
     }
-}
-
-fn access_of(file: &Attributes) -> Access {
-    let acl = file.xattrs.get(acl::ACCESS).cloned();
-    Access { uid: file.uid, gid: file.gid, mode: file.mode.unwrap_or(0), acl }
 }

@@ -24,9 +24,10 @@ use tokio::task::LocalSet;
 /// Reports the failures of single files, and returns one that prevents the whole transfer.
 pub async fn run<S: Tree, T: Tree>(source: S, target: T, request: Request, report: Rc<Report>) -> Result {
     let detail = if request.options.archive { Detail::Full } else { Detail::Basic };
+    let source_detail = if request.options.archive { Detail::Full } else { Detail::Access };
     let mut roots = Vec::new();
     for operand in &request.sources {
-        roots.extend(report.record(find_root(&source, operand, &request.options, detail).await));
+        roots.extend(report.record(find_root(&source, operand, &request.options, source_detail).await));
     }
 
     let lacks_a_source = roots.len() < request.sources.len();
@@ -42,6 +43,7 @@ pub async fn run<S: Tree, T: Tree>(source: S, target: T, request: Request, repor
         options: request.options,
         report,
         detail,
+        source_detail,
         roots,
         top,
         top_path,

@@ -10,7 +10,8 @@ use dfs_proto::posix::attr::FLAG_NOATIME;
 
 /// The mode with which a copy is created. One that gets its mode later is private until then.
 pub fn initial_mode<H>(source: &Inode<H>, gets_mode_later: bool) -> u32 {
-    let mode = if gets_mode_later { 0o600 } else { source.attributes.mode.unwrap_or(0) & 0o777 };
+    let mode =
+        if gets_mode_later { 0o600 } else { source.attributes.mode_without_acl().unwrap_or(0) & 0o777 };
     if source.is_dir() { mode | 0o700 } else { mode }
 }
 
@@ -21,7 +22,11 @@ impl<S: Tree, T: Tree> Engine<S, T> {
         if !self.options.archive {
             let keeps_modes = self.options.keeps_modes;
             return Attributes {
-                mode: if keeps_modes { source.mode.map(|mode| mode & 0o1777) } else { current.mode },
+                mode: if keeps_modes {
+                    source.mode_without_acl().map(|mode| mode & 0o1777)
+                } else {
+                    current.mode
+                },
                 atime: source.atime,
                 mtime: source.mtime.filter(|_| keeps_modes || self.options.update),
                 ..current.clone()

@@ -23,6 +23,8 @@ pub struct Engine<S: Tree, T: Tree> {
     pub options: Options,
     pub report: Rc<Report>,
     pub detail: Detail,
+    /// It includes the ACL, without which a source's mode does not show who may use it.
+    pub source_detail: Detail,
     pub roots: Vec<Item<S>>,
     /// The directory where the paths of the transfer start. None: a dry run has not created it.
     pub top: Option<InodeOf<T>>,
