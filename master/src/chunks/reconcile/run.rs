@@ -123,7 +123,11 @@ async fn seal_if_lacking(manager: &ChunkManager, node: NodeId, chunk: &v1::Chunk
     // Fence at the current epoch, so that the writer can continue.
     let op = order::Op::Fence(v1::FenceOrder { chunk: chunk.chunk, epoch: chunk.epoch });
     match manager.nodes.order(manager.leader.number, node, &op, Instant::now() + ORDER_WAIT).await {
-        Ok(done) if done.length >= chunk.committed => After::Done,
+        Ok(done) if done.length >= chunk.committed => {
+            // A disk that hung is back. Its fault would keep the chunk open if the other holders are away.
+            manager.repairs.mark_present(id, node);
+            After::Done
+        }
         // The daemon sends a chunk report when it returns.
         Err(OrderError::Away) => After::Done,
         Err(error @ (OrderError::TimedOut | OrderError::Slow(_))) => {
