@@ -267,6 +267,17 @@ def test_a_bucket_keeps_its_owner_its_mode_and_its_acls(transfer, flags):
 
 
 @pytest.mark.parametrize("transfer", ["put"], indirect=True)
+def test_the_directories_in_a_bucket_follow_their_source_at_every_depth(transfer):
+    write(transfer.source, "bucket/a/b/file")
+    (transfer.target / "bucket").mkdir(parents=True)
+    run("setfacl", "-m", "d:u::rwx,d:g::x,d:o::x", transfer.target / "bucket")
+    (transfer.target / "bucket/a/b").mkdir(parents=True)
+
+    transfer("-a")
+    assert mode_of(transfer.target / "bucket/a/b") == mode_of(transfer.source / "bucket/a/b")
+
+
+@pytest.mark.parametrize("transfer", ["put"], indirect=True)
 def test_the_copy_of_an_archived_bucket_follows_its_source(transfer):
     write(transfer.source, "private/file", "versioned/.dfs-upload-settings")
     run("setfacl", "-m", "d:u::rwx,d:g::x,d:o::x", transfer.source / "private")

@@ -1,26 +1,33 @@
 //! Recognises the directories of S3 buckets, whose permissions no upload may change.
 
 use crate::Inode;
-use dfs_proto::FsResult;
 use dfs_proto::posix::acl::{self, Acl};
 use dfs_proto::tree::{S3_ARCHIVE, S3_SETTINGS};
 use dfs_proto::v1::ErrorCode;
+use dfs_proto::{FsResult, InodeNo};
 
 /// Whether a directory has a bucket's hidden files, or the default ACL that keeps new objects private.
 pub async fn is_bucket(dir: &Inode) -> FsResult<bool> {
-    if has_bucket_default(dir).await? {
-        // The directories in a bucket inherit it.
-        let parent =
-            Inode { fs: dir.fs.clone(), attr: dir.fs.client.lookup(&dir.fs.cred, dir.ino(), b"..").await? };
-        if parent.ino() == dir.ino() || !has_bucket_default(&parent).await? {
-            return Ok(true);
-        }
+    if has_bucket_default(dir).await? && !is_in_private_bucket(dir).await? {
+        return Ok(true);
     }
 
     for name in [S3_SETTINGS, S3_ARCHIVE] {
         match dir.fs.client.lookup(&dir.fs.cred, dir.ino(), name).await {
             Err(error) if matches!(error.code, ErrorCode::ErrorNotFound | ErrorCode::ErrorAccess) => {}
             found => return found.map(|_| true),
+        }
+    }
+    Ok(false)
+}
+
+/// The directories in such a bucket inherit its default ACL. An archive may have taken it from the parent.
+async fn is_in_private_bucket(dir: &Inode) -> FsResult<bool> {
+    let mut at = dir.clone();
+    while at.ino() != InodeNo::ROOT {
+        at = at.fs.inode_by_number(InodeNo(at.attr.parent)).await?;
+        if has_bucket_default(&at).await? {
+            return Ok(true);
         }
     }
     Ok(false)

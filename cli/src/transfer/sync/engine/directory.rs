@@ -79,7 +79,7 @@ impl<S: Tree, T: Tree> Engine<S, T> {
 
         let source = &item.inode.attributes;
         let kept = Attributes { atime: source.atime, mtime: source.mtime, ..dir.attributes.clone() };
-        if kept == *source || is_private_bucket(source) {
+        if kept == *source || (self.options.archive && is_private_bucket(source)) {
             return Ok(item);
         }
 
