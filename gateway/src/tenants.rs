@@ -77,6 +77,14 @@ impl Tenant {
         self.session.initialized()
     }
 
+    /// Lets the requests in progress finish.
+    async fn close_when_unused(self: Arc<Self>) {
+        while Arc::strong_count(&self) > 1 {
+            tokio::time::sleep(CONFIRMATION_TTL).await;
+        }
+        self.close().await;
+    }
+
     async fn close(self: Arc<Self>) {
         close_session(&self.session).await;
     }
@@ -202,10 +210,19 @@ impl Tenants {
     /// Drops the tenant if the leader refuses it, but not if the leader is unreachable.
     async fn refresh(&self, tenant: &Arc<Tenant>) -> FsResult<()> {
         tenant.delegation.refresh().await.inspect_err(|error| {
-            if matches!(error.code, ErrorCode::ErrorNotFound | ErrorCode::ErrorAccess | ErrorCode::ErrorStale)
-            {
-                self.by_identity.lock().remove(&tenant.delegation.identity.id);
+            let has_ended = matches!(error.code, ErrorCode::ErrorNotFound | ErrorCode::ErrorAccess);
+            let has_moved = error.code == ErrorCode::ErrorStale;
+            if !has_ended && !has_moved {
+                return;
+            }
+
+            // Another request may have put its successor there.
+            let was_listed =
+                self.by_identity.lock().extract_if(|_, listed| Arc::ptr_eq(listed, tenant)).count() > 0;
+            if has_ended {
                 tokio::spawn(Arc::clone(tenant).close());
+            } else if was_listed {
+                tokio::spawn(Arc::clone(tenant).close_when_unused());
             }
         })
     }

@@ -1,6 +1,7 @@
 """The console promises only what the trash keeps, asks before it destroys data, and restores homes."""
 
 import os
+import time
 
 import pytest
 from playwright.sync_api import expect
@@ -192,3 +193,18 @@ def test_another_user_cannot_give_an_identity_a_home(site, homes, ann):
     stranger = User(site, f"{homes.name}-stranger", "--user", "1002:1002")
     assert "stay locked out" in refusal(stranger, "POST", "restore", path=f"/{homes.name}", id="before")
     assert ann.dav("GET", "/notes").status != 200
+
+
+def test_no_request_fails_while_the_gateway_follows_a_restored_home(admin, homes, ann):
+    [deleted] = ok(admin, "POST", "delete-entries", path=f"/{homes.name}", name="ann")
+    ann.api("GET", "files", path="/")
+    ok(admin, "POST", "restore-trash", **deleted)
+
+    # The gateway confirms an identity every two seconds, and this upload outlasts that.
+    def slowly():
+        for _ in range(8):
+            time.sleep(0.5)
+            assert names(ann) == ["notes"]
+            yield b"x"
+
+    assert ann.dav("PUT", "/slow", slowly()).status == 201
