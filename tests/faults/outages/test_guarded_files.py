@@ -242,15 +242,24 @@ def test_a_name_that_waits_behind_data_is_lost_with_the_revoked_lease(cluster):
     mount = cluster.mount("soft")
     other = cluster.mount().actor()
     holder = mount.actor()
-    holder(os.mkdir, "dir")
-    data = holder(create, "dir/data", OLD)
-    for _ in range(3):
-        take_and_release(holder, "mkdir", "dir")
+    for attempt in range(ATTEMPTS):
+        directory = str(attempt)
+        holder(os.mkdir, directory)
+        data = holder(create, f"{directory}/data", OLD)
+        for _ in range(3):
+            take_and_release(holder, "mkdir", directory)
 
-    with cut(mount, cluster.chunkds):
-        holder(name_locks.take_behind_data, "mkdir", "dir")
-        take_and_release(other, "mkdir", "dir")
+        # The calls return early only while the mount has the directory's lease and a recent reply.
+        with cut(mount, cluster.chunkds):
+            holder.begin(name_locks.take_behind_data, "mkdir", directory)
+            if holder.has_returned(1):
+                holder.result()
+                take_and_release(other, "mkdir", directory)
+                break
+        holder.result()
+    else:
+        pytest.fail("no call returned early")
 
     wait_for("the name is lost", lambda: "a lock was lost" in mount.log.read_text())
-    assert_stopped(holder, "dir", data)
-    assert other(read_file, "dir/published") == b"earlier"
+    assert_stopped(holder, directory, data)
+    assert other(read_file, f"{directory}/published") == b"earlier"

@@ -209,8 +209,9 @@ def test_a_recovered_mount_reports_no_loss_if_another_has_replayed_its_journal(c
 
 
 def test_a_killed_replay_is_continued(cluster, machine):
+    # The creates stay unanswered, so the replay has progress to note before its first write.
     machine.mount()
-    name = machine.leave_unstored()
+    name = machine.leave_unstored(MASTER)
     machine.crash()
     machine.continue_server()
     machine.program(programs.append, cluster.top / name / "log", b"other\n")
