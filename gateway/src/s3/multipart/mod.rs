@@ -163,7 +163,7 @@ impl Store<'_> {
         let WriteOptions { is_encrypted, acl, .. } = self.write_options(bucket, headers).await?;
         slot.check_acl(&acl).await?;
         // Only a user who could put the object may store its parts.
-        slot.create_draft().await?;
+        slot.check_writable().await?;
 
         let mut options = deferred_headers(headers);
         checksums::complete_options(&mut options)?;
