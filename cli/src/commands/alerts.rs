@@ -38,7 +38,7 @@ pub async fn run(context: &Context, Args { key, command }: Args) -> Result {
     if let Some(Command::Clear { id, delete_snapshot, force }) = command {
         let request = ClearAlertRequest { id, delete_snapshot, spare_history: !force, ..Default::default() };
         admin.call(request).await.map_err(|error| match error.code() {
-            Some(tonic::Code::FailedPrecondition) if !force => {
+            Some(tonic::Code::ResourceExhausted) if !force => {
                 undo::needs_force("clearing the alert", &error.to_string())
             }
             _ => error.into(),

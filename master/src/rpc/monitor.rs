@@ -143,7 +143,7 @@ impl v1::monitor_server::Monitor for AdminService {
         if spare_history
             && crate::state::room::is_lacking_without(&*term.leader.kv(), &all, id).map_err(internal)?
         {
-            return Err(Status::failed_precondition(
+            return Err(Status::resource_exhausted(
                 "a history allowance is exceeded, so its oldest trash and versions would be deleted for good: \
                  restore them, or raise it with `dfs quota set --history`",
             ));
