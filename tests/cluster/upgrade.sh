@@ -17,9 +17,9 @@ for version in 0 2 4294967295; do
     step "a data directory of format $version"
     for daemon in master chunkd; do
         data=$HOME_DIR/data/$daemon-1
-        # A master's format is the feature level, so its first unknown one is 8.
+        # A master's format is the feature level, so its first unknown one is 9.
         format=$version
-        [[ $daemon-$version != master-2 ]] || format=8
+        [[ $daemon-$version != master-2 ]] || format=9
         cp "$data/IDENTITY" "$WORK/IDENTITY"
         sed -i "s/^format = .*/format = $format/" "$data/IDENTITY"
         state "$data" >"$WORK/before"

@@ -56,8 +56,10 @@ def test_a_chunk_id_that_is_issued_again_has_its_new_data(sandbox):
     assert replace_and_read(cluster, cache) == place
 
     # Another cluster, with the same key.
-    (cluster.home / "empty").mkdir()
-    copy_servers(cluster, "empty", "data")
+    cluster.kill(*SERVERS)
+    for name in SERVERS:
+        cluster.wipe(name)
+    cluster.up()
     assert replace_and_read(cluster, cache) == place
 
 

@@ -10,6 +10,8 @@ from .cold import configure_tier, tier_status, upload
 from .proxy import PORT, certificate
 
 ADD = ("tier", "add", "cold", URL)
+# The name s3.test could be outside the site, and the cluster is not encrypted.
+OFF_SITE = "--force"
 
 
 @pytest.fixture
@@ -28,7 +30,7 @@ def test_the_ca_file_and_the_addressing_are_stored_and_restored(cluster, bucket,
     proxy.certificate = certificate(cluster.home, "server", authority, "DNS:*.s3.test")
     proxy.host = "s3.test"
     connection = ["--addressing", "virtual", "--ca-file"]
-    configure_tier(cluster, proxy, *connection, authority)
+    configure_tier(cluster, proxy, OFF_SITE, *connection, authority)
     authority = authority.rename(cluster.home / "moved.pem")
 
     cluster.refused(1, "--ca-file", *ADD, *proxy.options, "--system-ca")
@@ -56,8 +58,8 @@ def test_a_self_signed_certificate_is_trusted_only_for_its_name(cluster, bucket,
 
     proxy.host = "s3.test"
     other = certificate(cluster.home, "other", names="DNS:s3.test")
-    cluster.refused(1, "invalid peer certificate", *ADD, *proxy.options, "--ca-file", other)
-    configure_tier(cluster, proxy, "--ca-file", own)
+    cluster.refused(1, "invalid peer certificate", *ADD, *proxy.options, OFF_SITE, "--ca-file", other)
+    configure_tier(cluster, proxy, OFF_SITE, "--ca-file", own)
 
 
 def test_a_bucket_with_object_lock_gets_checksums_and_a_warning(cluster, bucket, proxy):
