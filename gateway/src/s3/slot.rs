@@ -163,30 +163,27 @@ impl Slot<'_> {
     /// A draft in the deepest directory of the key that exists. The others are created only when the upload
     /// is complete.
     pub async fn create_draft(&self) -> Result<Draft> {
-        for dir in self.enclosing_dirs() {
-            match async { Draft::new(&self.resolve_dir(dir).await?).await }.await {
-                Err(error) if matches!(error.code, ErrorCode::ErrorNotFound | ErrorCode::ErrorStale) => {}
-                draft => return Ok(draft?),
-            }
-        }
-        refuse!(NoSuchBucket)
+        self.in_existing_dir(|dir| async move { Draft::new(&dir).await }).await
     }
 
     /// Fails unless the user may write the directory that [`Slot::create_draft`] would use.
     pub async fn check_writable(&self) -> Result<()> {
-        for dir in self.enclosing_dirs() {
-            match async { self.resolve_dir(dir).await?.check_writable().await }.await {
+        self.in_existing_dir(|dir| async move { dir.check_writable().await }).await
+    }
+
+    /// Runs an action on the deepest directory of the key that exists.
+    async fn in_existing_dir<T, F>(&self, action: impl Fn(Inode) -> F) -> Result<T>
+    where
+        F: Future<Output = FsResult<T>>,
+    {
+        let ends = self.key.trim_end_matches('/').rmatch_indices('/').map(|(at, _)| at);
+        for end in ends.chain([0]) {
+            match async { action(self.resolve_dir(&self.key[..end]).await?).await }.await {
                 Err(error) if matches!(error.code, ErrorCode::ErrorNotFound | ErrorCode::ErrorStale) => {}
-                checked => return Ok(checked?),
+                result => return Ok(result?),
             }
         }
         refuse!(NoSuchBucket)
-    }
-
-    /// The key's directories as paths in the bucket, the deepest first.
-    fn enclosing_dirs(&self) -> Vec<&str> {
-        let ends = self.key.trim_end_matches('/').rmatch_indices('/').map(|(at, _)| at);
-        ends.chain([0]).map(|end| &self.key[..end]).collect()
     }
 
     /// Returns [`Slot::deepest_dir`], and creates what is missing below the bucket.
