@@ -262,7 +262,7 @@ pub fn base_name(path: &[u8]) -> Option<Vec<u8>> {
 
 /// The name that a source gets in a target directory. `None`: as for cp(1), it stands for its contents.
 pub fn name_of_copy(source: &[u8]) -> Option<Vec<u8>> {
-    base_name(source).filter(|_| !ends_with_dot(source))
+    if ends_with_dot(source) { None } else { base_name(source) }
 }
 
 /// Whether the last name of a path is ".".

@@ -44,8 +44,8 @@ pub async fn run(context: &Context, args: Args) -> Result {
             let place = remote.file_place(path).await?;
             // A file that is appended to itself has no end.
             let source = if args.source == "-" { Path::new("/dev/stdin") } else { Path::new(&args.source) };
-            let in_cluster =
-                ClusterOperand { attr: place.attr.filter(|_| !place.is_dir()), ..ClusterOperand::default() };
+            let attr = if place.is_dir() { None } else { place.attr };
+            let in_cluster = ClusterOperand { attr, ..ClusterOperand::default() };
             refuse_overlap(&remote.fs(), source, in_cluster).await?;
 
             let file = open(remote, place).await?;
