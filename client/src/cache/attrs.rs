@@ -102,7 +102,8 @@ impl Cache {
         // Name changes take this lock too ([`Cache::apply_local_after_data`]).
         let mut shard = self.attr_shard(ino);
         let known = match (self.ahead.of(ino), shard.peek(&attr.ino).copied()) {
-            (0, Some(later)) if later.attr.version > attr.version => later,
+            // A mutation that follows the name changes can be answered before their commit.
+            (ahead, Some(later)) if later.attr.version > attr.version + ahead => later,
             (0, _) => CachedAttr { attr: *attr, term },
             // The entry with the pending changes is gone. The response lacks them, so cache it as invalid.
             (_, None) => CachedAttr { attr: *attr, term: None },

@@ -249,6 +249,23 @@ fn names_change_after_bytes_whose_commit_is_answered_later() {
 }
 
 #[test]
+fn a_late_commit_response_does_not_undo_a_change_that_was_answered_first() {
+    let (cache, leases, _clock) = cache(&[]);
+    let ino = InodeNo(7);
+    leases.granted(ino, Kind::Write, 1, SEEN);
+    let created = Attr { nlink: 1, ..attr(7, 1) };
+    cache.learn(&fresh(&cache), &created);
+
+    // A link is sent with the commit. A new ACL waits for that link, but not for the commit's response.
+    cache.apply_local_after_data(&created, true, |attr| (attr.nlink, attr.version) = (2, 2));
+    let restricted = Attr { size: 4, nlink: 2, has_acl: true, ..attr(7, 4) };
+    cache.learn(&fresh(&cache), &restricted);
+    cache.committed(&fresh(&cache), &Attr { size: 4, nlink: 1, ..attr(7, 2) });
+
+    assert_eq!(cache.attr(ino).map(|(attr, _)| attr), Some(restricted));
+}
+
+#[test]
 fn invalidated_attributes_miss_and_the_number_of_entries_is_bounded() {
     let (cache, ..) = cache(&[3]);
     cache.learn(&fresh(&cache), &attr(3, 2));
