@@ -24,6 +24,13 @@ struct Truncation {
     largest: u64,
 }
 
+/// A call on this mount that extends the file. Reads can see that before its thread raises the kernel's size.
+#[derive(Clone, Copy, Debug)]
+struct Growth {
+    thread: u32,
+    end: u64,
+}
+
 /// Bounds on the kernel's size.
 #[derive(Clone, Copy, Debug)]
 pub struct KernelSize {
@@ -34,6 +41,7 @@ pub struct KernelSize {
     /// Another client may have truncated it.
     may_be_larger: bool,
     truncation: Option<Truncation>,
+    growth: Option<Growth>,
     /// This thread is about to add the length of its append to a size that was too large.
     misplaced_append: Option<u32>,
     /// The mode, owner and group that were reported last.
@@ -52,6 +60,7 @@ impl Default for KernelSize {
             may_be_smaller: false,
             may_be_larger: false,
             truncation: None,
+            growth: None,
             misplaced_append: None,
             rights: None,
             may_have_other_rights: false,
@@ -129,6 +138,11 @@ impl KernelSize {
         self.truncation = Some(Truncation { thread, size, largest: size });
     }
 
+    /// A thread begins a truncation, an allocation or a copy that may extend the file to `end`.
+    pub fn begin_growth(&mut self, thread: u32, end: u64) {
+        self.growth = Some(Growth { thread, end });
+    }
+
     /// The reply to the truncation has another size than the request.
     pub fn truncated_to(&mut self, size: u64) {
         if let Some(truncation) = self.truncation {
@@ -166,6 +180,8 @@ impl KernelSize {
         if self.truncation.is_none() {
             self.smallest = self.smallest.max(size);
         }
+
+        self.growth.take_if(|growth| growth.end <= size);
 
         let may_be_undone = self.truncation.is_some_and(|truncation| truncation.size < size);
         if is_leased && !may_be_undone {
@@ -226,6 +242,16 @@ impl KernelSize {
         self.smallest < size
     }
 
+    /// Whether a thread's `stat` could return less than this size. During a truncation, an allocation or a
+    /// copy, Linux 7.3 returns the smaller of the reply's size and its own. Such a call can begin at any time.
+    #[must_use]
+    pub fn may_cap_stat(&self, thread: u32, size: u64) -> bool {
+        // All threads outside the mount's pid namespace have the id 0.
+        let is_own = |growth: Growth| growth.thread == thread && thread != 0;
+        let is_growing = self.growth.is_some_and(|growth| !is_own(growth) && self.may_be_below(growth.end));
+        self.may_be_below(size) && (self.may_be_smaller || is_growing)
+    }
+
     #[must_use]
     pub fn may_exceed(&self, size: u64) -> bool {
         (self.may_be_larger || self.truncation.is_some()) && size < self.largest
@@ -267,6 +293,28 @@ mod tests {
 
         size.raised(100, false);
         assert!(!size.may_be_below(100));
+    }
+
+    #[test]
+    fn stat_needs_a_notification_only_for_growth_that_the_kernel_may_not_know() {
+        let mut size = KernelSize::default();
+        size.report(&sized(10));
+        assert!(!size.may_cap_stat(8, 20), "the kernel counts local writes");
+
+        size.begin_truncation(7, 100);
+        size.begin_growth(7, 100);
+        size.raised(20, true);
+        assert!(size.may_cap_stat(8, 100) && !size.may_cap_stat(7, 100));
+
+        size.raised(100, true);
+        assert!(!size.may_cap_stat(8, 100));
+
+        size.saw_request(7);
+        size.mark_stale();
+        assert!(size.may_cap_stat(7, 200));
+
+        size.raised(200, true);
+        assert!(!size.may_cap_stat(7, 200));
     }
 
     #[test]

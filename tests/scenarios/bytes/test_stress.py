@@ -11,6 +11,8 @@ import os
 import random
 import zlib
 
+import pytest
+
 from harness.basics import size
 
 from .workers import FORK, map_beyond_end, numbers, pause, run_all
@@ -150,8 +152,8 @@ class Log:
 
 
 class Array:
-    def __init__(self, tops):
-        self.paths = [top / "array" for top in tops]
+    def __init__(self, tops, name="array"):
+        self.paths = [top / name for top in tops]
         self.paths[0].touch()
         # Odd during a truncation; the bytes that are filled; the size that is being set.
         self.state = numbers(3)
@@ -183,7 +185,7 @@ class Array:
             state[1] = end
             yield pause(0.01)
 
-    def read(self, mount):
+    def read(self, mount, longest_pause=0.01):
         fd = os.open(self.paths[mount], os.O_RDONLY)
         while True:
             epoch, filled, _ = self.state
@@ -196,7 +198,7 @@ class Array:
                 is_right = data[:filled] == PATTERN[:filled]
                 assert is_right, f"{data[:filled].count(0)} zeroes in {filled} bytes"
             assert all(found in (0, due) for found, due in zip(data[filled:], PATTERN[filled:], strict=False))
-            yield pause(0.01)
+            yield pause(longest_pause)
 
 
 def burn():
@@ -204,8 +206,21 @@ def burn():
         yield sum(range(100000))
 
 
-def test_no_reader_gets_a_wrong_byte_or_size(cluster):
-    tops = [cluster.mount(name) for name in "ab"]
+@pytest.fixture(scope="module")
+def tops(cluster):
+    return [cluster.mount(name) for name in "ab"]
+
+
+def test_stat_covers_what_a_read_has_returned_of_a_new_file(tops):
+    """Its first sizes reach a kernel that has none of its pages."""
+    for number in range(size(400, 50)):
+        array = Array(tops, f"new-{number}")
+        readers = {f"read {reader}": array.read(reader % 2, 0.002) for reader in range(4)}
+        _, failures = run_all({"extend and fill": array.grow()} | readers, 0)
+        assert not failures, "\n".join(f"{name}: {failure}" for name, failure in failures.items())
+
+
+def test_no_reader_gets_a_wrong_byte_or_size(tops):
     log = Log(tops)
     array = Array(tops)
     workers = {"extend and fill": array.grow()}

@@ -7,7 +7,7 @@ import random
 import subprocess
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest
 
@@ -156,6 +156,26 @@ def test_a_read_of_a_truncated_file_does_not_zero_a_local_write(reader, written,
             assert written.read_bytes() == b"y" * 100 + b"x" * 500
 
 
+@pytest.mark.parametrize("call", ["ftruncate", "fallocate"])
+def test_a_local_resize_in_progress_does_not_hide_an_append_from_stat(cluster, written, call):
+    path = cluster.mount(f"resizer-{call}") / written.name
+    holder = cluster.mount(f"holder-{call}")
+    resizes = {"ftruncate": lambda fd: os.ftruncate(fd, 200), "fallocate": lambda fd: os.posix_fallocate(fd, 0, 200)}
+
+    with open(os.open(path, os.O_WRONLY), "wb") as file, ThreadPoolExecutor(1) as pool:
+        calls.write_synced(written, b"y" * 100)
+        assert (holder / written.name).read_bytes() == b"y" * 100
+
+        # The resize waits for that mount's lease.
+        with frozen(cluster.processes[holder.name].pid):
+            resize = pool.submit(resizes[call], file.fileno())
+            with pytest.raises(TimeoutError):
+                resize.result(0.3)
+            assert os.fstat(file.fileno()).st_size in (100, 200)
+
+        resize.result(60)
+
+
 def test_a_local_write_does_not_hide_a_truncation_for_good(cluster, written):
     top = cluster.mount("remote", options=CACHED, settings={"local_reads": False})
     end = LONGEST - 100
@@ -180,6 +200,29 @@ def test_a_local_write_does_not_hide_a_truncation_for_good(cluster, written):
         wait_for("a read stops at the end", lambda: read_end() == b"y", 10)
 
     assert written.read_bytes() == b"y" * end
+
+
+def test_an_append_and_a_read_of_its_page_do_not_stall_each_other(cluster, written):
+    path = cluster.mount("appender", options=CACHED) / written.name
+    holder = cluster.mount("holder")
+
+    with open(path, "rb") as file, open(path, "ab", buffering=0) as log, ThreadPoolExecutor(2) as pool:
+        calls.write_synced(written, b"z")
+        assert (holder / written.name).read_bytes() == b"z"
+        os.fstat(file.fileno())
+
+        # The append waits for that mount's lease, and the read locks the page meanwhile.
+        with frozen(cluster.processes["holder"].pid):
+            append = pool.submit(log.write, b"y" * 61)
+            with pytest.raises(TimeoutError):
+                append.result(0.2)
+            read = pool.submit(os.pread, file.fileno(), 100, 0)
+            wait([read], 0.2)
+
+        assert append.result() == 61
+        assert read.result() in (b"z", b"z" + b"y" * 61)
+
+    assert "attributes timed out" not in cluster.log("appender")
 
 
 def test_a_rotation_elsewhere_stalls_no_appender_and_no_follower(cluster, written):

@@ -1,8 +1,8 @@
 //! The size, mode and owner of an open file in the kernel.
 //!
-//! `stat` returns the values of its reply. But `lseek`, page faults, cached reads and permission checks use
-//! what the kernel has stored, and a reply is a poor way to change that (`fuse_change_attributes` in
-//! fs/fuse/inode.c):
+//! `stat` returns the values of its reply, [with one exception](KernelSize::may_cap_stat). But `lseek`, page
+//! faults, cached reads and permission checks use what the kernel has stored, and a reply is a poor way to
+//! change that (`fuse_change_attributes` in fs/fuse/inode.c):
 //!
 //! * The kernel discards it if the inode was invalidated or written since the request.
 //! * A thread that stores a new size then drops and zeroes the pages after it, whenever it next runs. By then
@@ -54,12 +54,13 @@ impl FileCache {
     pub fn is_unsettled(&self, thread: u32, attr: &Attr, purpose: Use) -> bool {
         let Some(open) = self.open_file(attr) else { return false };
         if self.is_helper(thread) {
-            return open.may_be_mapped_for_writing();
+            return open.may_be_mapped_for_writing() || self.must_raise_for_helper(&open, attr.size);
         }
 
         let lacks_size = || self.is_size_stale(open.ino) || self.must_lower_size(&open, attr.size);
         (purpose == Use::StoredSize && lacks_size())
             || self.may_cut_pages(&open, attr.size)
+            || self.may_cap_stat(thread, attr)
             || self.may_discard_rights(&open, attr)
     }
 
@@ -81,17 +82,21 @@ impl FileCache {
         self.client.read_lease(ino).await;
         let mut result = self.client.getattr(ino).await;
 
-        if let Ok(attr) = &result
-            && !is_helper
-            && self.is_unsettled(thread, attr, purpose)
-        {
-            result = Box::pin(self.correct(&open, *attr, purpose)).await;
+        match &result {
+            Ok(attr) if is_helper && self.must_raise_for_helper(&open, attr.size) => {
+                Box::pin(self.raise_size(&open, attr)).await;
+            }
+            Ok(attr) if !is_helper && self.is_unsettled(thread, attr, purpose) => {
+                result = Box::pin(self.correct(thread, &open, *attr, purpose)).await;
+            }
+            _ => {}
         }
         Some((result, settled))
     }
 
     async fn correct(
         self: &Arc<Self>,
+        thread: u32,
         open: &Arc<OpenInode>,
         mut attr: Attr,
         purpose: Use,
@@ -109,7 +114,7 @@ impl FileCache {
             self.store(open).await;
             attr = self.client.getattr(open.ino).await?;
         }
-        if uses_size || open.has_pages() {
+        if uses_size || open.has_pages() || self.may_cap_stat(thread, &attr) {
             self.raise_size(open, &attr).await;
         }
 
@@ -125,6 +130,10 @@ impl FileCache {
     fn may_cut_pages(&self, open: &OpenInode, size: u64) -> bool {
         let may_be_below = || self.inodes.kernel_size(open.ino, |known| known.may_be_below(size));
         open.has_pages() && (may_be_below() || self.must_lower_size(open, size))
+    }
+
+    fn may_cap_stat(&self, thread: u32, attr: &Attr) -> bool {
+        self.inodes.kernel_size(InodeNo(attr.ino), |known| known.may_cap_stat(thread, attr.size))
     }
 
     pub(super) fn is_helper(&self, thread: u32) -> bool {

@@ -230,6 +230,18 @@ impl FileCache {
             && self.open.get(ino).is_some_and(|open| Arc::strong_count(&open.waiting_resizes) > 1)
     }
 
+    /// Whether a notification must raise the kernel's size before a helper receives this one. Beside a direct
+    /// write, Linux 7.3 waits for the locked pages before it stores a larger size. The helper and the witness
+    /// would both wait for a fill that waits for them.
+    ///
+    /// The notification makes the kernel discard the reply, so a repeated request gets none for the same size.
+    pub(super) fn must_raise_for_helper(&self, open: &OpenInode, size: u64) -> bool {
+        let is_repeated =
+            matches!(&*open.helper_answer.lock(), HelperAnswer::Given { attr, .. } if attr.size >= size);
+        let may_be_below = self.inodes.kernel_size(open.ino, |known| known.may_be_below(size));
+        open.has_pages() && may_be_below && !is_repeated
+    }
+
     /// Call before the reply to the helper of a file that may be mapped for writing. If it waited for a fill
     /// beyond its pin, it could zero another client's append in a page that a program then changes. So fills
     /// get the lease that they need, and those in flight end first.

@@ -25,7 +25,10 @@ impl FileCache {
         truncation: impl Future<Output = FsResult<T>>,
     ) -> FsResult<T> {
         self.wait_for_helper(ino).await;
-        self.inodes.kernel_size(ino, |known| known.begin_truncation(thread, size));
+        self.inodes.kernel_size(ino, |known| {
+            known.begin_truncation(thread, size);
+            known.begin_growth(thread, size);
+        });
 
         let result = truncation.await;
         if result.is_err() {

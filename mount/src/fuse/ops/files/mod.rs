@@ -91,16 +91,20 @@ impl MountState {
         let keep = has(libc::FALLOC_FL_KEEP_SIZE);
         let ends_privileges = self.may_end_privileges(caller, file.open.ino);
         let cred = caller.cred(self);
+        let end = offset.saturating_add(length);
         if !keep {
             self.cache.wait_for_helper(file.open.ino).await;
-            self.inodes.kernel_size(file.open.ino, |size| size.may_rise_to(offset.saturating_add(length)));
+            self.inodes.kernel_size(file.open.ino, |size| {
+                size.may_rise_to(end);
+                size.begin_growth(caller.thread, end);
+            });
         }
 
         let allocate = pin!(self.client.fallocate(&cred, &file.open, offset, length, keep, punch, zero));
         let done = file.open.fence().guard(allocate).await;
         self.crash.changed(file.open.ino);
         if done.is_ok() && !keep {
-            self.cache.allocated(file.open.ino, offset.saturating_add(length)).await;
+            self.cache.allocated(file.open.ino, end).await;
         }
         if ends_privileges {
             self.invalidate_privileges(file.open.ino);
@@ -157,6 +161,9 @@ impl MountState {
             let target = self.file(to.0)?;
             let length = length.min(COPY_MAX);
             self.cache.wait_for_helper(target.open.ino).await;
+            let furthest = to.1.saturating_add(length);
+            self.inodes.kernel_size(target.open.ino, |size| size.begin_growth(caller.thread, furthest));
+
             let ends_privileges = self.may_end_privileges(caller, target.open.ino);
             let cred = caller.cred(self);
             let copy = pin!(self.client.copy_range(&cred, &source.open, from.1, &target.open, to.1, length));
@@ -168,7 +175,11 @@ impl MountState {
             }
 
             let copied = copied?;
-            self.inodes.kernel_size(target.open.ino, |size| size.may_rise_to(to.1.saturating_add(copied)));
+            let end = to.1.saturating_add(copied);
+            self.inodes.kernel_size(target.open.ino, |size| {
+                size.may_rise_to(end);
+                size.begin_growth(caller.thread, end);
+            });
             Ok(u32::try_from(copied).expect("not more than was asked for"))
         };
         answer.send_result(copied.await, ReplyWrite::written);
