@@ -54,7 +54,7 @@ impl FileCache {
     pub fn is_unsettled(&self, thread: u32, attr: &Attr, purpose: Use) -> bool {
         let Some(open) = self.open_file(attr) else { return false };
         if self.is_helper(thread) {
-            return open.may_be_mapped_for_writing() || self.must_raise_for_helper(&open, attr.size);
+            return open.may_be_mapped_for_writing() || open.has_pages();
         }
 
         let lacks_size = || self.is_size_stale(open.ino) || self.must_lower_size(&open, attr.size);
@@ -74,8 +74,7 @@ impl FileCache {
     ) -> Option<(FsResult<Attr>, Settled)> {
         let open = self.open.get(ino)?;
         let is_helper = self.is_helper(thread);
-        let is_careful = is_helper && open.may_be_mapped_for_writing();
-        let pin = if is_careful { Box::pin(self.prepare_helper_answer(ino)).await } else { None };
+        let pin = if is_helper { Box::pin(self.prepare_helper_answer(&open)).await } else { None };
         let settled = Settled { cache: Arc::clone(self), ino, _pin: pin };
 
         // Under a lease, no size that the kernel stores predates the last write elsewhere.

@@ -40,6 +40,8 @@ const QUIET_WAIT: Duration = Duration::from_secs(1);
 const EXIT_WAIT: Duration = Duration::from_millis(500);
 /// How long the reply to a helper waits for fills. New ones may keep coming.
 const DRAIN_WAIT: Duration = Duration::from_millis(100);
+/// How often the reply to a helper queues for a lease that is recalled before it can be pinned.
+const PIN_ATTEMPTS: usize = 4;
 const POLL: Duration = Duration::from_millis(2);
 
 /// Resolves paths of this mount in another process.
@@ -96,11 +98,12 @@ pub enum HelperAnswer {
     #[default]
     NoHelper,
     Awaited,
-    /// Its first reply. The pin keeps other clients from extending the file until the helper has exited.
+    /// The first reply, and the pin of the last one. That keeps other clients from extending the file until
+    /// the helper and the witness have exited.
     Given {
         attr: Box<Attr>,
         term: Option<LeaseTerm>,
-        _pin: Option<LeasePin>,
+        pin: Option<LeasePin>,
     },
 }
 
@@ -149,12 +152,16 @@ impl FileCache {
 
         let answer = std::mem::take(&mut *open.helper_answer.lock());
         self.record_outcome(ino, &answer, outcome);
-        open.is_helper_exiting.store(!helper.is_terminated(), Ordering::SeqCst);
+
+        // Either process may be the one that has stored the size, and has yet to zero the last page.
+        let mut other = if helper.is_terminated() { witness.left_future() } else { helper.right_future() };
+        let is_exiting = (&mut other).now_or_never().is_none();
+        open.is_helper_exiting.store(is_exiting, Ordering::SeqCst);
         drop(storing);
         drop(stored);
 
-        if !helper.is_terminated() {
-            let _in_time = timeout(EXIT_WAIT, helper).await;
+        if is_exiting {
+            let _in_time = timeout(EXIT_WAIT, other).await;
             open.is_helper_exiting.store(false, Ordering::SeqCst);
         }
 
@@ -181,11 +188,18 @@ impl FileCache {
     }
 
     async fn run_witness(&self, open: &OpenInode, attr: &Attr) -> Outcome {
-        let is_answered = || matches!(*open.helper_answer.lock(), HelperAnswer::Given { .. });
-        while !(is_answered() && self.requests.has_any(open.ino)) {
+        while !self.needs_witness(open) {
+            if matches!(*open.helper_answer.lock(), HelperAnswer::NoHelper) {
+                return Outcome::GaveUp;
+            }
             sleep(POLL).await;
         }
         self.run_helper(attr).await
+    }
+
+    fn needs_witness(&self, open: &OpenInode) -> bool {
+        let is_answered = matches!(*open.helper_answer.lock(), HelperAnswer::Given { .. });
+        is_answered && self.requests.has_any(open.ino)
     }
 
     /// Has a process request the attributes until the kernel has stored them.
@@ -242,10 +256,24 @@ impl FileCache {
         open.has_pages() && may_be_below && !is_repeated
     }
 
-    /// Call before the reply to the helper of a file that may be mapped for writing. If it waited for a fill
-    /// beyond its pin, it could zero another client's append in a page that a program then changes. So fills
-    /// get the lease that they need, and those in flight end first.
-    pub(super) async fn prepare_helper_answer(&self, ino: InodeNo) -> Option<LeasePin> {
+    /// Call before the reply to a helper. Without a pin, a fill could bring another client's append, which the
+    /// helper then zeroes.
+    pub(super) async fn prepare_helper_answer(&self, open: &OpenInode) -> Option<LeasePin> {
+        if open.may_be_mapped_for_writing() {
+            return self.pin_and_drain(open.ino).await;
+        }
+
+        for _ in 0..PIN_ATTEMPTS {
+            if let Some(pin) = self.client.pin_read_lease(open.ino).await {
+                return Some(pin);
+            }
+        }
+        None
+    }
+
+    /// If a helper waited for a fill beyond its pin, a mapping could store those zeroes. So fills get the lease
+    /// that they need, and those in flight end first.
+    async fn pin_and_drain(&self, ino: InodeNo) -> Option<LeasePin> {
         let pin = self.client.pin_write_lease(ino).await.ok();
         let drained = async {
             while self.requests.has_any(ino) {
@@ -263,12 +291,17 @@ impl FileCache {
             return;
         }
         let Some(open) = self.open.get(ino) else { return };
+        if !self.helpers.owns(thread) {
+            return;
+        }
 
         let mut answer = open.helper_answer.lock();
-        if matches!(*answer, HelperAnswer::Awaited) && self.helpers.owns(thread) {
-            let pin = self.client.pin_lease(ino);
-            *answer =
-                HelperAnswer::Given { attr: Box::new(*attr), term: self.client.lease_term(ino), _pin: pin };
+        if matches!(*answer, HelperAnswer::Awaited) {
+            let term = self.client.lease_term(ino);
+            *answer = HelperAnswer::Given { attr: Box::new(*attr), term, pin: None };
+        }
+        if let HelperAnswer::Given { pin, .. } = &mut *answer {
+            *pin = self.client.pin_lease(ino);
         }
     }
 }
