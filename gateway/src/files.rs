@@ -147,47 +147,6 @@ pub fn download(file: File, range: Range<u64>) -> Body {
     }))
 }
 
-/// The permissions of a copy's source. They are part of a stored format: the record of a copied S3 part.
-#[derive(Clone, Copy, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
-pub struct Permissions {
-    mode: u32,
-    gid: u32,
-    has_acl: bool,
-}
-
-impl Permissions {
-    pub fn of(source: &Inode) -> Self {
-        let Attr { mode, gid, has_acl, .. } = *source.attr();
-        Self { mode, gid, has_acl }
-    }
-
-    /// For a source whose own mode does not show who may read it.
-    pub fn new(mode: u32, gid: u32, has_acl: bool) -> Self {
-        Self { mode, gid, has_acl }
-    }
-
-    /// Keeps the copy of a private file private.
-    pub async fn restrict(self, copy: &Inode) -> FsResult<()> {
-        let mode = self.restricted_mode(copy.attr());
-        if mode != copy.attr().mode {
-            copy.set(SetAttr { mode: Some(mode), ..SetAttr::default() }).await?;
-        }
-        Ok(())
-    }
-
-    /// If the copy's group bits apply to other users than the source's, they grant only what everyone had.
-    fn restricted_mode(self, copy: &Attr) -> u32 {
-        let mut denied = !self.mode & 0o077;
-
-        // With an ACL, the group bits are its mask, and the owning group may have had less.
-        let loses_acl = self.has_acl && !copy.has_acl;
-        if copy.gid != self.gid || loses_acl {
-            denied |= (denied & 0o007) << 3;
-        }
-        copy.mode & !denied
-    }
-}
-
 /// A file that is being filled and has no name yet.
 pub struct Draft {
     pub file: File,
@@ -307,16 +266,5 @@ mod tests {
             assert_ne!(etag(&changed), etag(&old));
         }
         assert_eq!(etag(&Attr { mode: 0o600, ctime: later, atime: later, ..old }), etag(&old));
-    }
-
-    #[test]
-    fn a_copy_has_no_more_readers_than_its_source() {
-        let copy = Attr { mode: 0o644, gid: 1, ..Attr::default() };
-        let mode_after = |mode, gid, has_acl| Permissions { mode, gid, has_acl }.restricted_mode(&copy);
-        assert_eq!(mode_after(0o777, 2, false), 0o644);
-        assert_eq!(mode_after(0o400, 1, false), 0o600);
-        assert_eq!(mode_after(0o640, 1, false), 0o640);
-        assert_eq!(mode_after(0o640, 2, false), 0o600);
-        assert_eq!(mode_after(0o640, 1, true), 0o600);
     }
 }

@@ -36,6 +36,7 @@ mod service;
 mod slot;
 mod versions;
 
+pub use acl::Permissions;
 pub use bucket::{check_removable, refuse_bucket_file};
 pub use lifecycle::sweep;
 pub use lock::store_retained;

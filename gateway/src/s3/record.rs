@@ -4,9 +4,10 @@
 //! A mount changes a file without knowing of its record. Whatever describes the data is therefore stored with
 //! the file's size and modification time, and is ignored once they differ. Headers and tags stay.
 
+use super::acl::Permissions;
 use super::errors::{Result, refuse};
 use crate::attributes::Attributes;
-use crate::files::{self, Draft};
+use crate::files::Draft;
 use crate::http::Parameters;
 use dfs_client::v1::{Kind, Timestamp};
 use dfs_client::{Attr, FsResult, Inode};
@@ -76,7 +77,7 @@ pub struct Content {
     pub upload: String,
     /// Of a copied part.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub source: Option<files::Permissions>,
+    pub source: Option<Permissions>,
     /// The values of the parts' checksums.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub part_checksums: Vec<String>,

@@ -8,8 +8,9 @@
 //! 4. The old destination is removed.
 
 use super::{Share, fs_path, guard, properties, stored_response};
-use crate::files::{self, Draft, Permissions, found};
+use crate::files::{self, Draft, found};
 use crate::http::{self, Failure, Response, text_header};
+use crate::s3::Permissions;
 use dav_server::davpath::DavPath;
 use dav_server::ls::DavLockSystem;
 use dfs_client::tree::{Copier, Original, TreeCopy, TreeError, TreeRemoval};
@@ -177,7 +178,7 @@ impl Share {
         let mut draft = Draft::new(&self.fs.inode(files::parent(to)).await?).await?;
         draft.append_range(&source.read().await?, 0..source.attr().size).await?;
         properties::copy(source, &draft.file).await?;
-        Permissions::of(source).restrict(&draft.file.inode().await?).await?;
+        Permissions::of(source).await?.restrict(&draft.file.inode().await?).await?;
         draft.file.publish(to, replace).await
     }
 
@@ -200,7 +201,7 @@ impl Share {
         }
 
         let copy = files::make_dir(&self.fs, &to).await?;
-        Permissions::of(source).restrict(&copy).await?;
+        Permissions::of(source).await?.restrict(&copy).await?;
         Ok(Some(Collection { ino: InodeNo(copy.attr().ino), path: to }))
     }
 

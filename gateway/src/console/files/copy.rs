@@ -4,8 +4,9 @@ use super::selection::{Destination, Selection, check_unused, progress};
 use super::walk::{Node, READ, Walk, at, at_entry, require};
 use crate::console::messages::{Form, Json, Reply};
 use crate::console::user::User;
-use crate::files::{self, DIR_MODE, Draft, Permissions, found, is_reserved, join};
+use crate::files::{self, DIR_MODE, Draft, found, is_reserved, join};
 use crate::http::Failure;
+use crate::s3::Permissions;
 use dfs_client::tree::{Copier, Original, TreeCopy, TreeError};
 use dfs_client::v1::{DirEntry, Kind, SetAttr};
 use dfs_client::{ErrorCode, FileSystem, FsError, FsResult, Inode, InodeNo};
@@ -144,7 +145,7 @@ async fn copy_inode(source: &Inode, dir: &Inode, name: &[u8]) -> FsResult<Option
     match source.attr().kind() {
         Kind::Dir => {
             let copy = dir.make_dir(name, !DIR_MODE & 0o777).await?;
-            Permissions::of(source).restrict(&copy).await?;
+            Permissions::of(source).await?.restrict(&copy).await?;
             return Ok(Some(copy));
         }
         Kind::File => copy_file(source, dir, name).await?,
@@ -165,7 +166,7 @@ async fn copy_file(source: &Inode, dir: &Inode, name: &[u8]) -> FsResult<()> {
     if executable != 0 {
         copy.set(SetAttr { mode: Some(copy.attr().mode | executable), ..SetAttr::default() }).await?;
     }
-    Permissions::of(source).restrict(&draft.file.inode().await?).await?;
+    Permissions::of(source).await?.restrict(&draft.file.inode().await?).await?;
 
     dir.link(&copy, name).await?;
     draft.file.keep_version().await

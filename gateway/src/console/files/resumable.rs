@@ -10,8 +10,9 @@ use super::walk::at;
 use crate::console::messages::{Form, Json, PathRequest, Reply, text};
 use crate::console::request::request;
 use crate::console::user::User;
-use crate::files::{self, Draft, PART_PREFIX, Permissions, found};
+use crate::files::{self, Draft, PART_PREFIX, found};
 use crate::http::{Failure, Field};
+use crate::s3::Permissions;
 use aws_lc_rs::digest::{SHA256, digest};
 use axum::body::Body;
 use dfs_client::{ErrorCode, File, FileSystem, FsError, Inode, Replacing};
@@ -135,7 +136,7 @@ impl Upload {
         let file = Draft::new(&self.check_room().await?).await?.file;
         let part = file.inode().await?;
         if let Some(old) = &self.replaced {
-            Permissions::of(old).restrict(&part).await?;
+            Permissions::of(old).await?.restrict(&part).await?;
         }
 
         let (dir, name) = files::split(&self.part_path);

@@ -2,6 +2,7 @@
 //!
 //! A request's grants add to a default ACL from `setfacl`, and `private` takes its place.
 
+mod copies;
 mod directories;
 mod exposed;
 mod grants;
@@ -11,6 +12,7 @@ mod sharing;
 mod trusted;
 mod users;
 
+pub use copies::Permissions;
 pub use grants::{Grants, READ, WRITE};
 pub use posix::{ALL, Access, SEARCH};
 pub use trusted::Place;

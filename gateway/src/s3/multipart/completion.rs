@@ -136,7 +136,7 @@ impl Store<'_> {
         for part in &parts {
             let file = found(part.inode.read().await)?.ok_or_else(|| s3_error!(InvalidPart))?;
             draft.append_range(&file, 0..part.size()).await?;
-            if let Some(source) = part.record.content.as_ref().and_then(|content| content.source) {
+            if let Some(source) = part.record.content.as_ref().and_then(|content| content.source.as_ref()) {
                 source.restrict(&draft.file.inode().await?).await?;
             }
         }

@@ -1,10 +1,10 @@
 //! Copying an object. The copy shares its data with the source.
 
 use super::{NewObject, describe_stored};
-use crate::files::{Draft, Permissions};
+use crate::files::Draft;
 use crate::http::{self, text_header};
 use crate::s3::Store;
-use crate::s3::acl::{Access, READ};
+use crate::s3::acl::{Access, Permissions, READ};
 use crate::s3::errors::{Result, refuse};
 use crate::s3::payload::{self, with_checksum};
 use crate::s3::record::{Content, Record};
@@ -46,11 +46,9 @@ impl Source {
         }
 
         let access = Access::load(inode).await?;
+        let permissions = Permissions::new(&access, inode.attr());
         let is_as_open = inode.attr().has_acl && (access.other & READ != 0 || access == *copy);
-        if is_as_open {
-            return Ok(None);
-        }
-        Ok(Some(Permissions::new(access.mode(), inode.attr().gid, access.has_named_entries())))
+        Ok(Some(if is_as_open { permissions.only_denials() } else { permissions }))
     }
 
     pub fn version_header(&self) -> HeaderMap {
