@@ -192,6 +192,16 @@ impl Record {
         Ok(stored.map(|json| Self::decode(&json, inode.attr())).unwrap_or_default())
     }
 
+    /// The label that S3 has written a file with, also if an edit has voided it since.
+    pub async fn first_label(file: &Inode, attributes: &Attributes) -> FsResult<Option<String>> {
+        let stored = attributes.get(file, XATTR).await?.unwrap_or_default();
+        let record: serde_json::Value = serde_json::from_slice(&stored).unwrap_or_default();
+
+        // The masters rename the key after a backdated edit.
+        let label = ["content", "expired"].into_iter().find_map(|key| record[key]["version"].as_str());
+        Ok(label.map(str::to_owned))
+    }
+
     /// Stores it on a draft, bound to its size and to this modification time.
     pub async fn attach(&mut self, draft: &Draft, content: Content, mtime: Timestamp) -> FsResult<()> {
         self.content = Some(Content { state: state(&draft.stamp(mtime).await?), ..content });

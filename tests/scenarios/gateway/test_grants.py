@@ -98,6 +98,52 @@ def test_a_chmod_leaves_a_version_open_only_to_its_grantees(ann, ben, cat):
         assert bucket.read("key", VersionId=first) == b"data"
 
 
+@pytest.mark.parametrize("change", ["rm key", "mv key away", "mv other key", "rm key; echo new >key"])
+@pytest.mark.parametrize("then", ["put", "delete", "delete the latest"])
+def test_a_chmod_outlasts_its_file(ann, ben, change, then):
+    bucket = team_bucket(ann).versioned()
+    member = bucket.through(ben.s3)
+    versions = [bucket.write("key") for _ in range(2)]
+    bucket.write("other")
+    (bucket.dir / "key").chmod(0o600)
+
+    run(*AS_BEN, "sh", "-ec", change, cwd=bucket.dir)
+    for version in versions:
+        fails("AccessDenied", member.read, key="key", VersionId=version)
+
+    if then == "put":
+        member.write("key")
+    elif then == "delete":
+        member.delete_object(Key="key")
+    else:
+        bucket.delete_object(Key="key", VersionId=versions.pop())
+    for version in versions:
+        fails("AccessDenied", member.read, key="key", VersionId=version)
+        assert bucket.read("key", VersionId=version) == b"data"
+
+
+def test_versions_stay_open_after_an_edit_and_their_owner_shares_them_after_a_removal(ann, ben):
+    bucket = team_bucket(ann).versioned()
+    member = bucket.through(ben.s3)
+    version = bucket.write("key")
+    (bucket.dir / "key").write_bytes(b"edit")
+    assert member.read("key", VersionId=version) == b"data"
+
+    (bucket.dir / "key").unlink()
+    bucket.put_object_acl(Key="key", VersionId=version, GrantRead="id=gid:2000")
+    assert member.read("key", VersionId=version) == b"data"
+
+
+def test_versions_keep_the_denial_of_a_member_after_a_delete(ann, ben, cat):
+    bucket = team_bucket(ann).versioned()
+    version = bucket.write("key")
+    run("setfacl", "-m", "u:1002:-", bucket.dir / "key")
+
+    bucket.delete_object(Key="key")
+    fails("AccessDenied", bucket.through(ben.s3).read, key="key", VersionId=version)
+    assert bucket.through(cat.s3).read("key", VersionId=version) == b"data"
+
+
 @pytest.mark.needs("setfattr")
 def test_a_member_cannot_claim_a_grant_of_a_version(ann, ben):
     bucket = team_bucket(ann).versioned()

@@ -211,12 +211,18 @@ impl Store<'_> {
         S3Request { input, headers, .. }: S3Request<dto::PutObjectAclInput>,
     ) -> Result<S3Response<dto::PutObjectAclOutput>> {
         let bucket = self.bucket(&input.bucket).await?;
-        let copies = self.copies(&bucket, &input.key, input.version_id.as_deref()).await?;
-        let first = &copies.first().inode;
-        if !self.owns(first) {
+        let mut copies = self.copies(&bucket, &input.key, input.version_id.as_deref()).await?;
+        if !self.owns(&copies.first().inode) {
             refuse!(AccessDenied, "Only the object's owner may change its ACL.");
         }
 
+        let slot = self.slot(&bucket, &input.key)?;
+        if copies.visible.is_none() {
+            slot.reclaim_abandoned().await?;
+            copies = self.copies(&bucket, &input.key, input.version_id.as_deref()).await?;
+        }
+
+        let first = &copies.first().inode;
         let document = input.access_control_policy.as_ref();
         let mut request = self.read_acl(&headers, document, (first.attr().uid, bucket.owner())).await?;
         if !request.is_given {
@@ -224,7 +230,6 @@ impl Store<'_> {
         }
         public::screen(&bucket, &mut request.grants)?;
 
-        let slot = self.slot(&bucket, &input.key)?;
         if slot.is_dir() {
             // An ACL of its own would govern the keys below it.
             refuse!(NotImplemented, "A key that ends with '/' has the ACL of its bucket.");

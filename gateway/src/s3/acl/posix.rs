@@ -124,6 +124,13 @@ impl Access {
 
     /// Takes from all but the owner what `limit` does not give them. `is_same_group`: both files have one group.
     pub fn within(mut self, limit: &Self, is_same_group: bool) -> Self {
+        // A user who may not read could be in a group that may.
+        if self.groups.values().chain([&self.group]).any(|permission| permission & READ != 0) {
+            for (&uid, _) in limit.users.iter().filter(|(_, allowed)| **allowed & READ == 0) {
+                self.users.entry(uid).or_insert(self.other);
+            }
+        }
+
         for (own, limits) in [(&mut self.users, &limit.users), (&mut self.groups, &limit.groups)] {
             // An entry can also keep someone from what all others may do.
             for (&id, _) in limits.iter().filter(|(_, allowed)| self.other & !**allowed != 0) {

@@ -87,6 +87,10 @@ impl Labels {
         exact.or_else(|| self.all().find(|label| label.has_id(id)))
     }
 
+    pub fn is_current(&self, label: Label) -> bool {
+        self.current.is_some_and(|current| current.is_same(label))
+    }
+
     pub fn is_archived(&self, label: Label) -> bool {
         self.find_archived(label).is_some()
     }

@@ -8,6 +8,7 @@
 //! 2. It gives the key to the new file, on condition that the present object still has it.
 //! 3. It archives the new file's twin, and answers.
 
+mod abandoned;
 mod access;
 mod archive;
 pub mod file_versions;

@@ -59,6 +59,8 @@ impl Slot<'_> {
             conditions.check(current).await?;
             self.retire(&history).await?;
             self.remove(current, true).await?;
+        } else {
+            self.close_abandoned(&history).await?;
         }
         Ok((history, marker))
     }
@@ -88,6 +90,8 @@ impl Slot<'_> {
     /// Records a removal that has left no marker, so that its time is known.
     pub async fn confirm_removal(&self, history: &History) -> Result<()> {
         let Some(marker) = history.labels.implied_marker() else { return Ok(()) };
+        self.close_abandoned(history).await?;
+
         match self.add_marker(history, marker).await {
             // Another gateway was first.
             Err(Error::FileSystem(error)) if is_lost_race(&error) => Ok(()),

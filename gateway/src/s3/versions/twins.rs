@@ -115,6 +115,7 @@ impl Slot<'_> {
             return Ok(());
         }
 
+        self.close_abandoned(history).await?;
         let twin = self.make_twin(current, label, None).await?;
         // The copy must be of the content that the label stands for. This lookup recalls buffered writes.
         let now = self.store.fs.stat(&self.path).await?;
