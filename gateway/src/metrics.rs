@@ -13,6 +13,7 @@ pub struct Metrics {
     pub failed_authentications: Counter,
     pub expired_objects: Counter,
     pub failed_expiries: Counter,
+    pub failed_locks: Counter,
 }
 
 impl Metrics {
@@ -51,6 +52,11 @@ impl Source for Gateway {
             "gateway_failed_expiries",
             "Keys to which a lifecycle rule could not be applied",
             metrics.failed_expiries.get(),
+        );
+        scrape.counter(
+            "gateway_failed_locks",
+            "Files from mounts that could not get their default retention",
+            metrics.failed_locks.get(),
         );
         scrape.gauge("gateway_identities", "Identities that were used recently", self.tenants.count());
     }

@@ -4,7 +4,7 @@ use super::messages::Json;
 use super::session;
 use crate::Gateway;
 use crate::http::Failure;
-use crate::s3::store_retained;
+use crate::s3::{Arrival, store_retained};
 use crate::tenants::{Caller, Tenant};
 use axum::extract::FromRequestParts;
 use dfs_client::v1::Role;
@@ -51,8 +51,17 @@ impl User {
         paths: Vec<Vec<u8>>,
         change: impl Future<Output = Result<T, Failure>> + Send + 'static,
     ) -> Result<T, Failure> {
+        self.place(paths.into_iter().map(|path| Arrival { path, source: None }).collect(), change).await
+    }
+
+    /// The same for a change that may move files.
+    pub async fn place<T: Send + 'static>(
+        &self,
+        arrivals: Vec<Arrival>,
+        change: impl Future<Output = Result<T, Failure>> + Send + 'static,
+    ) -> Result<T, Failure> {
         let gateway = Arc::clone(&self.gateway);
-        store_retained(gateway, Arc::clone(&self.tenant), paths, Box::pin(change), |_| true).await
+        store_retained(gateway, Arc::clone(&self.tenant), arrivals, Box::pin(change), |_| true).await
     }
 
     pub fn is_admin(&self) -> bool {

@@ -126,7 +126,7 @@ impl Slot<'_> {
 
     /// For an object's record.
     pub fn place(&self) -> String {
-        hex::encode(&Md5::checksum(self.path.as_bytes())[..8])
+        place_of(&self.path)
     }
 
     /// Drops the label of a file that was renamed to this key. Adds that of a file whose record the user may
@@ -280,6 +280,11 @@ impl Slot<'_> {
         let Some(tree) = dir.query_tree(Topic::Usage).await?.usages.pop() else { return Ok(false) };
         Ok(tree.quota.is_none())
     }
+}
+
+/// Stands for the path of an object in its record.
+pub fn place_of(path: &str) -> String {
+    hex::encode(&Md5::checksum(path.as_bytes())[..8])
 }
 
 async fn mark_implicit(dir: &Inode) -> FsResult<()> {

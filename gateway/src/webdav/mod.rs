@@ -29,7 +29,7 @@ pub use locks::LockTable;
 
 use crate::files::{self, found};
 use crate::http::{self, Failure, Request, Response, text_header};
-use crate::s3::store_retained;
+use crate::s3::{Arrival, store_retained};
 use crate::tenants::{Caller, Tenant};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -117,8 +117,8 @@ async fn serve(caller: &Caller, mut request: Request) -> Result<Response, Failur
     match request.method().as_str() {
         "PUT" => {
             let tenant = Arc::clone(&share.tenant);
-            let to = path.clone();
-            store(caller, tenant, &to, Box::pin(async move { share.put(fs_path(&path), request).await }))
+            let arrival = Arrival { path: fs_path(&path).to_vec(), source: None };
+            store(caller, tenant, arrival, Box::pin(async move { share.put(fs_path(&path), request).await }))
                 .await
         }
         "COPY" | "MOVE" => {
@@ -128,9 +128,12 @@ async fn serve(caller: &Caller, mut request: Request) -> Result<Response, Failur
             let stores_no_file =
                 is_shallow && share.fs.inode(fs_path(&path)).await.is_ok_and(|top| top.is_dir());
 
+            let source = if request.method() == "MOVE" { Some(fs_path(&path).to_vec()) } else { None };
+            let arrival = Arrival { path: fs_path(&to).to_vec(), source };
+
             let tenant = Arc::clone(&share.tenant);
             let transfer = Box::pin(share.transfer(path, request.into_parts().0));
-            if stores_no_file { transfer.await } else { store(caller, tenant, &to, transfer).await }
+            if stores_no_file { transfer.await } else { store(caller, tenant, arrival, transfer).await }
         }
         // Some clients delete a tree file by file, which must not count as one removal each.
         "DELETE" if share.fs.inode(fs_path(&path)).await.is_ok_and(|inode| inode.is_dir()) => {
@@ -147,12 +150,11 @@ async fn serve(caller: &Caller, mut request: Request) -> Result<Response, Failur
 async fn store(
     caller: &Caller,
     tenant: Arc<Tenant>,
-    path: &DavPath,
+    arrival: Arrival,
     request: BoxFuture<'static, Result<Response, Failure>>,
 ) -> Result<Response, Failure> {
-    let paths = vec![fs_path(path).to_vec()];
     let has_stored = |response: &Response| response.status().is_success();
-    store_retained(Arc::clone(&caller.gateway), tenant, paths, request, has_stored).await
+    store_retained(Arc::clone(&caller.gateway), tenant, vec![arrival], request, has_stored).await
 }
 
 /// The response to a request that has stored a resource.

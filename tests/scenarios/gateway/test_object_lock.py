@@ -11,7 +11,7 @@ from botocore.exceptions import ClientError
 from harness.basics import MIB, run, wait_for
 from harness.calls import write_synced
 
-from .site import Bucket, User, fails, start_site
+from .site import Bucket, User, fails, further_gateway, start_site
 
 
 def locker(site, *options, limit="1GiB", retention="30d", path="/"):
@@ -106,7 +106,10 @@ def test_the_default_retention_covers_every_upload_and_cannot_vanish(site):
 
 
 def retaining_bucket(user):
-    bucket = locked_bucket(user)
+    return with_default_retention(locked_bucket(user))
+
+
+def with_default_retention(bucket):
     rule = {"DefaultRetention": {"Mode": "COMPLIANCE", "Days": 1}}
     bucket.put_object_lock_configuration(ObjectLockConfiguration={"ObjectLockEnabled": "Enabled", "Rule": rule})
     return bucket
@@ -153,6 +156,73 @@ def test_the_default_retention_covers_the_console(site):
     ]
     assert [response.status for response in responses] == [200] * 5, [response.data for response in responses]
     check_retained(bucket, ["new/whole", "resumable", "copied/file", "moved/file", "renamed"])
+
+
+AS_LOCKER = ["setpriv", "--reuid=1001", "--regid=1001", "--clear-groups"]
+
+
+def test_the_default_retention_covers_mounts_and_the_command(site):
+    bucket = locked_bucket(locker(site))
+    run(*AS_LOCKER, "sh", "-ec", "echo data >earlier", cwd=bucket.dir)
+    with_default_retention(bucket)
+
+    run(*AS_LOCKER, "sh", "-ec", "mkdir dir; echo data >dir/written", cwd=bucket.dir)
+    (site.work / "local").write_text("data")
+    site.dfs("put", site.work / "local", f"/{bucket.name}/put")
+    root = User(site, "root-locker", "--user", "0:0")
+    site.dfs("access", "lock", root.name, "--max-retention", "2d", "--max-bytes", "1MiB")
+    # A later change of another setting does not move the start.
+    bucket.put_bucket_tagging(Tagging={"TagSet": [{"Key": "a", "Value": "b"}]})
+
+    def are_locked():
+        return all(any(bucket.dir.glob(f".dfs-uploaded/{key}/.dfs-upload-f-*")) for key in ("put", "dir/written"))
+
+    with further_gateway(site, lifecycle_day_s=1):
+        wait_for("the sweep has locked the files", are_locked)
+    bucket.delete_object(Key="earlier", VersionId="null")
+    check_retained(bucket.through(User(site, "admin").s3), ["dir/written", "put"])
+
+
+@pytest.mark.parametrize("first", ["nothing", "a put", "a delete"])
+def test_s3_locks_a_file_from_a_mount_before_it_changes_its_key(site, first):
+    bucket = retaining_bucket(locker(site))
+    run(*AS_LOCKER, "sh", "-ec", "printf mount >key", cwd=bucket.dir)
+    if first == "a put":
+        bucket.write("key")
+    elif first == "a delete":
+        bucket.delete_object(Key="key")
+
+    fails("AccessDenied", bucket.delete_object, Key="key", VersionId="null")
+    assert bucket.read("key", VersionId="null") == b"mount"
+
+
+def test_a_file_whose_lock_is_refused_is_not_stored(site):
+    user = locker(site, limit="1MiB")
+    bucket = retaining_bucket(user)
+    version = bucket.write("old")
+    large = bytes(2 * MIB)
+    outside = Bucket(user)
+    outside.write("dir/large", large)
+
+    source = f"/{outside.name}"
+    target = f"/{bucket.name}"
+    requests = [
+        lambda: user.dav("PUT", f"{target}/new", large),
+        lambda: user.dav("PUT", f"{target}/old", large),
+        lambda: user.dav("COPY", f"{source}/dir", Destination=f"{target}/copied"),
+        lambda: user.dav("MOVE", f"{source}/dir", Destination=f"{target}/moved"),
+        lambda: user.dav("MOVE", f"{source}/dir/large", Destination=f"{target}/old"),
+        lambda: user.api("PUT", "content", large, path=f"{target}/whole"),
+        lambda: user.api("PUT", "upload", large, path=f"{target}/resumable", size=len(large), fingerprint="one"),
+        lambda: user.api("POST", "copy-entries", path=source, name="dir", to=f"{target}/copied"),
+        lambda: user.api("POST", "move-entries", path=source, name="dir", to=target),
+        lambda: user.api("POST", "move", path=f"{source}/dir/large", to=f"{target}/renamed"),
+    ]
+    for number, send in enumerate(requests):
+        response = send()
+        assert b"may lock at most" in response.data, (number, response.data)
+        assert (bucket.versions(), bucket.read("old")) == ([version], b"data"), number
+        assert outside.read("dir/large") == large, number
 
 
 def test_an_identity_that_cannot_lock_stores_nothing_under_a_default_retention(site, admin):

@@ -8,6 +8,7 @@ use crate::console::request::request;
 use crate::console::user::User;
 use crate::files::join;
 use crate::http::Failure;
+use crate::s3::Arrival;
 use dfs_client::FileSystem;
 
 request! {
@@ -26,8 +27,8 @@ pub async fn rename(user: User, Form(request): Form<MoveRequest>) -> Reply {
     check_unused(&user.fs, &request.to).await?;
 
     let fs = user.fs.clone();
-    let paths = vec![request.to.clone()];
-    user.store(paths, async move { Ok(fs.rename_new(&request.path, &request.to).await?) }).await?;
+    let arrivals = vec![Arrival { path: request.to.clone(), source: Some(request.path.clone()) }];
+    user.place(arrivals, async move { Ok(fs.rename_new(&request.path, &request.to).await?) }).await?;
     Ok(Json(()))
 }
 
@@ -46,7 +47,11 @@ pub async fn move_entries(
         check_unused(&fs, path).await?;
     }
 
-    user.store(new_paths.clone(), move_all(fs, entries, new_paths)).await
+    let mut arrivals = Vec::new();
+    for (entry, path) in entries.iter().zip(&new_paths) {
+        arrivals.push(Arrival { path: path.clone(), source: Some(entry.path.clone()) });
+    }
+    user.place(arrivals, move_all(fs, entries, new_paths)).await
 }
 
 async fn move_all(fs: FileSystem, entries: Vec<Node>, new_paths: Vec<Vec<u8>>) -> Reply {

@@ -40,7 +40,7 @@ fn created_ms(object: &Object) -> u64 {
 
 impl Slot<'_> {
     /// Since when an object has had its key. A rename of a directory gives new keys to all files below it.
-    async fn arrived_ms(&self, object: &Object) -> Result<u64> {
+    pub async fn arrived_ms(&self, object: &Object) -> Result<u64> {
         let mut latest_ms = created_ms(object);
         let mut dir = self.bucket.dir.clone();
         for name in self.key.split_inclusive('/').filter_map(|part| part.strip_suffix('/')) {

@@ -1,4 +1,4 @@
-//! The periodic pass over all buckets, for lifecycle rules and abandoned uploads.
+//! The periodic pass over all buckets, for lifecycle rules, abandoned uploads and default retentions.
 //!
 //! The gateway finds the buckets on its own account. It deletes objects as an identity of the user who stored
 //! the rules, so the masters apply that user's permissions, and the audit log names it.
@@ -80,6 +80,8 @@ async fn sweep_bucket(gateway: &Gateway, root: InodeNo, bucket: &Bucket, uids: &
     for &uid in uids {
         expire_uploads(gateway, &Staging::of_user(fs, &bucket.dir, uid), rules.as_ref()).await?;
     }
+
+    crate::s3::lock::lock_mount_files(gateway, root, bucket).await?;
 
     let Some(author) = bucket.settings_file.as_ref().filter(|_| rules.is_some()) else { return Ok(()) };
     if bucket.has_open_settings() {

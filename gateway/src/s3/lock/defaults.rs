@@ -2,7 +2,7 @@
 
 use super::parse_mode;
 use crate::s3::Store;
-use crate::s3::bucket::{Bucket, Versioning};
+use crate::s3::bucket::{Bucket, Settings, Versioning};
 use crate::s3::errors::{Result, custom, refuse};
 use dfs_client::v1::retention::Mode;
 use dfs_client::v1::{ChangeLock, Retention};
@@ -11,6 +11,8 @@ use s3s::dto::{self, ObjectLockConfiguration as Configuration};
 
 const DAY_S: u64 = 86_400;
 const YEAR_DAYS: u64 = 365;
+/// The setting that says since when the bucket has a default retention, in milliseconds.
+const SINCE: &str = "retainedSince";
 
 /// The mode and the seconds of the default retention.
 fn default_retention(configuration: &Configuration) -> Result<Option<(Mode, u64)>> {
@@ -35,6 +37,37 @@ fn default_retention(configuration: &Configuration) -> Result<Option<(Mode, u64)
         .into());
     };
     Ok(Some((mode, count * unit_days * DAY_S)))
+}
+
+/// A bucket's default retention, for the files that arrive by other means than S3.
+#[derive(Clone, Copy)]
+pub(super) struct Period {
+    mode: Mode,
+    seconds: u64,
+    since_ms: u64,
+}
+
+impl Period {
+    pub fn of(bucket: &Bucket) -> Result<Option<Self>> {
+        let Some(configuration) = bucket.settings.get() else { return Ok(None) };
+        let Some((mode, seconds)) = default_retention(&configuration)? else { return Ok(None) };
+
+        // Without that setting, the retention is at least as old as the settings' file.
+        let stored = bucket.settings.text(SINCE).and_then(|text| text.parse().ok());
+        let born = bucket.settings_file.as_ref().and_then(|file| file.attr().btime).unwrap_or_default();
+        Ok(Some(Self { mode, seconds, since_ms: stored.unwrap_or(born.millis()) }))
+    }
+
+    /// None: the file was there before the retention, or its period has ended.
+    pub fn lock_for(self, arrived_ms: u64, now_ms: u64) -> Option<ChangeLock> {
+        let until_ms = arrived_ms.saturating_add(self.seconds.saturating_mul(1000));
+        if arrived_ms < self.since_ms || until_ms <= now_ms {
+            return None;
+        }
+
+        let retention = Retention { mode: self.mode.into(), until_ms };
+        Some(ChangeLock { retention: Some(retention), ..ChangeLock::default() })
+    }
 }
 
 fn without_default() -> Configuration {
@@ -113,7 +146,14 @@ impl Store<'_> {
             refuse!(AccessDenied, "This identity may retain an object for at most {seconds_max} s.");
         }
 
-        self.configure(&input.bucket, Some(&configuration)).await?;
+        let change = |bucket: &Bucket, settings: &mut Settings| {
+            let since_ms =
+                Period::of(bucket).ok().flatten().map_or(self.fs.now().millis(), |old| old.since_ms);
+            settings.set(Some(&configuration));
+            settings.set_text(SINCE, default.map(|_| since_ms.to_string()));
+            Ok(())
+        };
+        self.change_settings::<Configuration>(&input.bucket, change).await?;
         bucket.dir.pin().await?;
         Ok(dto::PutObjectLockConfigurationOutput::default())
     }
@@ -131,6 +171,13 @@ mod tests {
         default_retention(
             &parse_xml(&format!("<ObjectLockConfiguration>{rule}</ObjectLockConfiguration>")).unwrap(),
         )
+    }
+
+    #[test]
+    fn a_file_is_retained_from_its_arrival() {
+        let period = Period { mode: Mode::Compliance, seconds: 1, since_ms: 100 };
+        let until_ms = |arrived_ms, now_ms| Some(period.lock_for(arrived_ms, now_ms)?.retention?.until_ms);
+        assert_eq!([until_ms(99, 200), until_ms(100, 200), until_ms(100, 1100)], [None, Some(1100), None]);
     }
 
     #[test]

@@ -2,9 +2,11 @@
 //! gateway only translates, and applies a bucket's [`defaults`].
 
 mod defaults;
+mod mount_files;
 mod other_protocols;
 
-pub use other_protocols::store_retained;
+pub use mount_files::lock_mount_files;
+pub use other_protocols::{Arrival, store_retained};
 
 use super::bucket::Bucket;
 use super::errors::{Result, refuse};

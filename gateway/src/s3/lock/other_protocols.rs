@@ -1,4 +1,9 @@
 //! A bucket's default retention for the files that WebDAV and the console store in it.
+//!
+//! 1. A file that the change will replace is archived.
+//! 2. The change runs.
+//! 3. Each new file is archived with its lock.
+//! 4. If that is refused, a new file is removed and a move is reversed. A replaced file gets its key back.
 
 use crate::Gateway;
 use crate::files::{self, found};
@@ -6,7 +11,7 @@ use crate::http::Failure;
 use crate::identities;
 use crate::s3::bucket::Bucket;
 use crate::s3::errors::Error;
-use crate::s3::slot::Slot;
+use crate::s3::slot::{Attempts, Slot};
 use crate::s3::{Store, key};
 use crate::tenants::Tenant;
 use dfs_client::tree::Walk;
@@ -17,6 +22,24 @@ use futures::future::BoxFuture;
 use hyper::StatusCode;
 use std::sync::Arc;
 
+const UNDONE: &str = "What cannot get the bucket's default retention is not stored.";
+const UNLOCKED: &str = "It is stored, but lacks the bucket's default retention.";
+
+/// A path at which a change stores a file or a tree.
+pub struct Arrival {
+    pub path: Vec<u8>,
+    /// The path that it is moved from. None: it is an upload or a copy.
+    pub source: Option<Vec<u8>>,
+}
+
+/// An arrival whose files are being locked.
+struct Locking {
+    arrival: Arrival,
+    replaces_file: bool,
+    /// The cause of the first lock that has failed.
+    refusal: Option<Failure>,
+}
+
 /// The lock that new files at and below a path must get.
 struct DefaultRetention<'s> {
     store: Store<'s>,
@@ -26,19 +49,20 @@ struct DefaultRetention<'s> {
     lock: ChangeLock,
 }
 
-/// Runs a change that stores a file or a tree at each of these paths, and locks those files. It refuses
-/// beforehand if the identity cannot lock them. `has_stored` tells a refusal from a success.
+/// Runs a change, and locks the files that it stores. It refuses beforehand if the identity cannot lock them.
+/// `has_stored` tells a refusal from a success.
 pub async fn store_retained<T: Send + 'static>(
     gateway: Arc<Gateway>,
     tenant: Arc<Tenant>,
-    paths: Vec<Vec<u8>>,
+    arrivals: Vec<Arrival>,
     change: BoxFuture<'static, Result<T, Failure>>,
     has_stored: fn(&T) -> bool,
 ) -> Result<T, Failure> {
     let mut retained = Vec::new();
-    for path in paths {
-        if DefaultRetention::at(&gateway, &tenant, &path).boxed().await?.is_some() {
-            retained.push(path);
+    for arrival in arrivals {
+        if let Some(retention) = DefaultRetention::at(&gateway, &tenant, &arrival.path).boxed().await? {
+            let old = retention.archive_old(&arrival.path).boxed().await?;
+            retained.push((arrival, old));
         }
     }
     if retained.is_empty() {
@@ -47,25 +71,33 @@ pub async fn store_retained<T: Send + 'static>(
 
     // In a task, so that a disconnection leaves no file without its lock.
     let task = tokio::spawn(async move {
-        let result = change.await?;
-        if !has_stored(&result) {
-            return Ok(result);
-        }
+        let result = change.await;
+        let is_complete = result.as_ref().is_ok_and(has_stored);
 
         let mut locked = Ok(());
-        for path in retained {
-            locked = locked.and(lock_at(&gateway, &tenant, &path).boxed().await);
+        for (arrival, old) in retained {
+            // A copy that has failed may have stored a part, but has replaced nothing.
+            if is_complete || (old.is_none() && arrival.source.is_none()) {
+                let replaces_file = old.is_some_and(|old| old.is_file());
+                let locking = Locking { arrival, replaces_file, refusal: None };
+                locked = locked.and(lock_at(&gateway, &tenant, locking).boxed().await);
+            }
         }
-        locked.map_err(|failure| failure.after("It is stored, but lacks the bucket's default retention."))?;
-        Ok(result)
+
+        if is_complete { locked.and(result) } else { result }
     });
     task.await.map_err(Failure::TransferInterrupted)?
 }
 
-async fn lock_at(gateway: &Gateway, tenant: &Tenant, path: &[u8]) -> Result<(), Failure> {
-    match DefaultRetention::at(gateway, tenant, path).await? {
-        Some(retention) => retention.lock_tree(path).await,
-        None => Ok(()),
+async fn lock_at(gateway: &Gateway, tenant: &Tenant, mut locking: Locking) -> Result<(), Failure> {
+    let retention = DefaultRetention::at(gateway, tenant, &locking.arrival.path).await;
+    let Some(retention) = retention.map_err(|failure| failure.after(UNLOCKED))? else { return Ok(()) };
+
+    let undone = retention.lock_or_undo(&mut locking).await;
+    match (undone, locking.refusal) {
+        (Ok(()), None) => Ok(()),
+        (Ok(()), Some(refusal)) => Err(refusal.after(UNDONE)),
+        (Err(failure), refusal) => Err(refusal.unwrap_or(failure).after(UNLOCKED)),
     }
 }
 
@@ -145,41 +177,124 @@ impl<'s> DefaultRetention<'s> {
         Ok(None)
     }
 
-    /// One file's failure does not stop the others.
-    async fn lock_tree(&self, path: &[u8]) -> Result<(), Failure> {
-        let top = self.store.fs.inode(path).await?;
-        if !top.is_dir() {
-            return self.lock_file(path, &top).await;
+    fn slot<'p>(&'p self, path: &'p [u8]) -> Result<Slot<'p>, Failure> {
+        let path = as_text(path)?;
+        let key = &path[self.key_start..];
+        key.split('/').try_for_each(key::check_name).map_err(to_failure)?;
+        Ok(Slot { store: &self.store, bucket: &self.bucket, key, path: path.to_owned() })
+    }
+
+    /// Returns what has the path now.
+    async fn archive_old(&self, path: &[u8]) -> Result<Option<Inode>, Failure> {
+        let old = found(self.store.fs.inode(path).await)?;
+        if old.as_ref().is_some_and(Inode::is_file) {
+            self.slot(path)?.retire_current().await.map_err(to_failure)?;
+        }
+        Ok(old)
+    }
+
+    /// An error: a file may stay without its lock.
+    async fn lock_or_undo(&self, locking: &mut Locking) -> Result<(), Failure> {
+        self.lock_tree(locking).await?;
+        if locking.refusal.is_none() {
+            return Ok(());
         }
 
-        let mut locked = Ok(());
-        let mut walk = Walk::of(top, path.to_vec());
+        let Arrival { path, source } = &locking.arrival;
+        if let Some(source) = source {
+            self.store.fs.rename_new(path, source).await?;
+        }
+        if locking.replaces_file {
+            self.slot(path)?.reinstall().await.map_err(to_failure)?;
+        }
+        Ok(())
+    }
+
+    async fn lock_tree(&self, locking: &mut Locking) -> Result<(), Failure> {
+        let path = locking.arrival.path.clone();
+        let Some(top) = found(self.store.fs.inode(&path).await)? else { return Ok(()) };
+        if !top.is_dir() {
+            return self.lock_file(locking, &path, &top).await;
+        }
+
+        let mut walk = Walk::of(top, path);
         while let Some(page) = walk.next_page().await {
             for entry in page.entries? {
                 let path = files::join(&page.note, &entry.name);
                 match page.dir.listed(&entry) {
                     Some(dir) if dir.is_dir() => walk.descend(dir, path),
-                    Some(other) => locked = locked.and(self.lock_file(&path, &other).await),
+                    Some(other) => self.lock_file(locking, &path, &other).await?,
                     None => {}
+                }
+
+                // A move is reversed as a whole.
+                if locking.refusal.is_some() && locking.arrival.source.is_some() {
+                    return Ok(());
                 }
             }
         }
-        locked
+        Ok(())
     }
 
-    async fn lock_file(&self, path: &[u8], file: &Inode) -> Result<(), Failure> {
+    /// Removes an upload or a copy that it cannot lock.
+    async fn lock_file(&self, locking: &mut Locking, path: &[u8], file: &Inode) -> Result<(), Failure> {
         if !file.is_file() || files::is_reserved(path) {
             return Ok(());
         }
 
-        let path = as_text(path)?;
-        let key = &path[self.key_start..];
-        let slot = Slot { store: &self.store, bucket: &self.bucket, key, path: path.to_owned() };
-        let locked = async {
-            key.split('/').try_for_each(key::check_name)?;
-            let _turn = slot.wait_for_turn().await;
-            Ok(slot.twin_to_lock(None).await?.change_object_lock(self.lock).await?)
-        };
-        locked.await.map_err(to_failure)
+        let replaces_file = locking.replaces_file;
+        let locked =
+            async { self.slot(path)?.lock_current(self.lock, replaces_file).await.map_err(to_failure) };
+        let Err(failure) = locked.await else { return Ok(()) };
+        locking.refusal.get_or_insert(failure);
+
+        let fs = self.store.fs;
+        let has_key = found(fs.stat(path).await)?.is_some_and(|present| present.ino == file.attr().ino);
+        if locking.arrival.source.is_none() && has_key {
+            fs.remove(path).await?;
+        }
+        Ok(())
+    }
+}
+
+impl Slot<'_> {
+    async fn retire_current(&self) -> Result<(), Error> {
+        let _turn = self.wait_for_turn().await;
+        let mut attempts = Attempts::new();
+        loop {
+            let history = self.history().await?;
+            if attempts.outcome(self.retire(&history).await).await?.is_some() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// A retention that another request has set is enough, also if it cannot be changed.
+    async fn lock_archived(&self, lock: ChangeLock) -> Result<(), Error> {
+        let twin = self.twin_to_lock(None).await?;
+        let Err(refusal) = twin.change_object_lock(lock).await else { return Ok(()) };
+
+        let until_ms = twin.object_lock().await?.retention.unwrap_or_default().until_ms;
+        if until_ms > self.store.fs.now().millis() { Ok(()) } else { Err(refusal.into()) }
+    }
+
+    /// A new twin has its lock before its name, so a refusal leaves no version behind. `is_retired`: the
+    /// older versions have followed the file that this one replaces.
+    async fn lock_current(&self, lock: ChangeLock, is_retired: bool) -> Result<(), Error> {
+        let _turn = self.wait_for_turn().await;
+        let mut attempts = Attempts::new();
+        loop {
+            let history = self.history().await?;
+            if history.labels.current.is_none_or(|label| history.labels.is_archived(label)) {
+                return self.lock_archived(lock).await;
+            }
+
+            if !is_retired {
+                self.close_abandoned(&history).await?;
+            }
+            if attempts.outcome(self.archive_current(&history, Some(lock)).await).await?.is_some() {
+                return Ok(());
+            }
+        }
     }
 }

@@ -115,6 +115,7 @@ impl Slot<'_> {
             conditions.check(&object).await?;
         }
         self.check_may_change().await?;
+        let history = self.add_missing_lock(history).await?;
         self.narrow_twins(&history).await?;
 
         // The key goes first, so that a repeated request still finds the id, and no put archives the version
@@ -223,6 +224,17 @@ impl Slot<'_> {
         // The quota has no space for both files.
         self.install(&history, None).await?;
         self.install(&History { current: None, ..history }, former).await
+    }
+
+    /// Gives a key without a file back to its newest version, unless that is a marker.
+    pub async fn reinstall(&self) -> Result<()> {
+        let history = self.history().await?;
+        match history.labels.archived.first() {
+            Some(&newest) if history.current.is_none() && !newest.is_marker => {
+                self.install(&history, Some(newest)).await
+            }
+            _ => Ok(()),
+        }
     }
 
     async fn install(&self, history: &History, version: Option<Label>) -> Result<()> {

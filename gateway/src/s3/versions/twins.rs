@@ -108,19 +108,32 @@ impl Slot<'_> {
         }
     }
 
-    /// Archives the current object, unless it has a twin.
+    /// Archives the current object, unless it has a twin. A file from a mount gets the default retention.
     pub async fn preserve(&self, history: &History) -> Result<()> {
-        let (Some(current), Some(label)) = (&history.current, history.labels.current) else { return Ok(()) };
-        if history.labels.is_archived(label) {
+        if history.labels.current.is_none_or(|label| history.labels.is_archived(label)) {
             return Ok(());
         }
 
         self.close_abandoned(history).await?;
-        let twin = self.make_twin(current, label, None).await?;
+        self.archive_current(history, self.missing_lock(history).await?).await
+    }
+
+    /// For a current object that has no twin.
+    pub async fn archive_current(&self, history: &History, lock: Option<ChangeLock>) -> Result<()> {
+        let (Some(current), Some(label)) = (&history.current, history.labels.current) else {
+            return Err(dfs_client::FsError::from(ErrorCode::ErrorNotFound).into());
+        };
+
+        let twin = self.make_twin(current, label, lock).await?;
         // The copy must be of the content that the label stands for. This lookup recalls buffered writes.
         let now = self.store.fs.stat(&self.path).await?;
         if now.ino != current.inode.attr().ino || now.version != current.inode.attr().version {
             return Err(dfs_client::FsError::from(ErrorCode::ErrorConflict).into());
+        }
+
+        // A locked file cannot be renamed into place.
+        if lock.is_some() {
+            return self.archive_twin(&twin).await;
         }
 
         // A directory's version also follows the keys below it.
