@@ -42,6 +42,8 @@
 mod async_meta;
 #[doc(hidden)]
 pub mod audit_events;
+#[doc(hidden)]
+pub mod bucket_marks;
 mod cache;
 pub mod config;
 mod credential_search;

@@ -4,6 +4,7 @@
 //! caller's permissions, quotas and leases. It replaces each file atomically, but not the whole tree; an
 //! interrupted restore can be repeated.
 
+mod buckets;
 mod changes;
 mod clone;
 mod diff;

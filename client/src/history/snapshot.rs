@@ -60,6 +60,8 @@ struct Restore<'c> {
     directories: Vec<Directory>,
     /// The sources that have inode flags, each with its path and its live inode.
     flagged: Vec<(Vec<u8>, Attr, InodeNo)>,
+    /// The restored settings of buckets, each with its source.
+    settings: Vec<(Target, Attr)>,
     roots: IdentityRoots<'c>,
     /// Shared with the files that are restored in parallel.
     originals: Arc<Originals>,
@@ -100,6 +102,7 @@ impl History<'_> {
             links: BTreeMap::new(),
             directories: Vec::new(),
             flagged: Vec::new(),
+            settings: Vec::new(),
             roots: IdentityRoots::new(self),
             originals: Arc::new(Originals::new(self, &source, options).await?),
         };
@@ -392,6 +395,10 @@ impl Restore<'_> {
         self.outcome.kept_closed += u64::from(file.is_narrowed);
         self.outcome.note(&pair.target.path, file.shortcoming);
         self.note_flags(pair, file.ino);
+
+        if pair.target.name == S3_SETTINGS && !self.options.is_copy {
+            self.settings.push((pair.target.clone(), pair.source));
+        }
     }
 
     fn note_flags(&mut self, pair: &Pair, ino: InodeNo) {
@@ -480,6 +487,12 @@ impl Restore<'_> {
                 if !outcome.failures.iter().any(|(path, _)| *path == dir.path) {
                     roots.pass_on(&dir.model.attr, &dir.live, Origin::Filled, &dir.path, outcome).await?;
                 }
+            }
+        }
+
+        for (target, source) in &self.settings {
+            if self.directories.iter().any(|dir| dir.is_created && dir.live.ino == target.dir.get()) {
+                outcome.record(&target.path, history.renew_bucket_settings(target.dir, source).await)?;
             }
         }
 

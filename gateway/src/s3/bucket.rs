@@ -10,6 +10,7 @@ use crate::attributes::Attributes;
 use crate::files::{Draft, FILE_MODE, found};
 use crate::http::Failure;
 use bytes::Bytes;
+use dfs_client::bucket_marks::{BIRTH_KEY, SETTINGS_XATTR, birth_of};
 use dfs_client::v1::SetAttr;
 use dfs_client::{ErrorCode, FsResult, Inode, Replacing};
 use dfs_proto::limits::XATTR_VALUE_MAX;
@@ -21,10 +22,7 @@ use std::time::Instant;
 pub const SETTINGS_NAME: &[u8] = dfs_proto::tree::S3_SETTINGS;
 /// The directory that has the bucket's versions.
 pub const ARCHIVE_NAME: &[u8] = dfs_proto::tree::S3_ARCHIVE;
-/// The number is the format's version.
-const XATTR: &[u8] = b"user.s3.bucket.v1";
 pub const OPEN_SETTINGS: &str = "Other users may write the bucket's settings: store its rules again.";
-const BIRTH_KEY: &str = "born";
 /// How often the settings are looked up again because they were replaced meanwhile.
 const READS_MAX: usize = 16;
 
@@ -123,7 +121,7 @@ async fn read_settings(bucket: &Inode, attributes: &Attributes) -> FsResult<(Opt
         let Some(trusted) = file.as_ref().filter(|file| is_from_owner(file, bucket)) else {
             return Ok((file, None));
         };
-        if let Some(json) = found(attributes.get(trusted, XATTR).await)? {
+        if let Some(json) = found(attributes.get(trusted, SETTINGS_XATTR).await)? {
             return Ok((file, json));
         }
     }
@@ -160,19 +158,13 @@ pub fn refuse_bucket_file(name: &[u8]) -> std::result::Result<(), Failure> {
     Ok(())
 }
 
-/// The settings name their file's birth time, which a copy or a restore from a snapshot does not keep.
-fn birth_of(file: &Inode) -> String {
-    let born = file.attr().btime.unwrap_or_default();
-    format!("{}.{:09}", born.seconds, born.nanos)
-}
-
 impl Bucket {
     pub async fn load(name: &str, dir: Inode, attributes: &Attributes) -> FsResult<Self> {
         let (settings_file, json) = read_settings(&dir, attributes).await?;
         let mut settings = json.map(|json| Settings::decode(&json)).unwrap_or_default();
 
-        // A restore must neither bring back a deleted rule nor end a default retention.
-        if settings.0.remove(BIRTH_KEY) != settings_file.as_ref().map(birth_of) {
+        // A copy, or a restore into a live bucket, must neither bring back a rule nor end a default retention.
+        if settings.0.remove(BIRTH_KEY) != settings_file.as_ref().map(|file| birth_of(file.attr())) {
             settings.set::<dto::BucketLifecycleConfiguration>(None);
             settings.set::<dto::ObjectLockConfiguration>(None);
         }
@@ -222,18 +214,21 @@ impl Bucket {
             let Some(old) = &self.settings_file else { return Ok(()) };
             return Ok(self.dir.unlink_unchanged(SETTINGS_NAME, old).await?);
         }
+        self.store_settings(settings).await
+    }
 
+    async fn store_settings(&self, settings: &Settings) -> Result<()> {
         let draft = Draft::new(&self.dir).await?;
         let file = draft.file.inode().await?;
         let mut stored = settings.clone();
-        stored.0.insert(BIRTH_KEY.to_owned(), birth_of(&file));
+        stored.0.insert(BIRTH_KEY.to_owned(), birth_of(file.attr()));
 
         let json = stored.encode();
         if json.len() > XATTR_VALUE_MAX {
             refuse!(InvalidRequest, "A bucket's settings may have at most 64 KiB together.");
         }
 
-        file.set_xattr(XATTR, Some(json.into())).await?;
+        file.set_xattr(SETTINGS_XATTR, Some(json.into())).await?;
         // Every user of the bucket must obey them, whatever its default ACL is.
         file.set_xattr(dfs_proto::posix::acl::ACCESS, None).await?;
         file.set(SetAttr { mode: Some(FILE_MODE), ..SetAttr::default() }).await?;
@@ -326,7 +321,14 @@ impl Store<'_> {
                 refuse!(InvalidBucketState, "{OPEN_SETTINGS}");
             }
 
-            if settings == bucket.settings && !bucket.has_open_settings() {
+            // The trash must not keep deleted rules as the bucket's last settings, so an empty file follows them.
+            if settings.0.is_empty() && bucket.settings.0.contains_key(rules) {
+                attempts.outcome(bucket.store_settings(&settings).await).await?;
+                continue;
+            }
+
+            let has_empty_file = settings.0.is_empty() && bucket.settings_file.is_some();
+            if settings == bucket.settings && !bucket.has_open_settings() && !has_empty_file {
                 return Ok(());
             }
 

@@ -95,6 +95,10 @@ impl<'c> Directories<'c> {
         self.ensure(live, &[], outcome).await
     }
 
+    pub fn has_created(&self, dir: InodeNo) -> bool {
+        self.created.iter().any(|(_, new)| new.ino == dir.get())
+    }
+
     async fn has_open_substitute(&self, source: &Attr, path: &[u8]) -> FsResult<bool> {
         let history = self.history;
         let dir = self.known.get(parent_path(path)).map_or(InodeNo::ROOT, |(dir, _)| *dir);

@@ -11,7 +11,7 @@ pub use listing::TrashListing;
 use super::clone::Shortcoming;
 use super::{History, PARALLEL, Restored, Target};
 use bytes::Bytes;
-use dfs_proto::tree::PURGE_MAX;
+use dfs_proto::tree::{PURGE_MAX, S3_SETTINGS};
 use dfs_proto::v1::removal::Cause;
 use dfs_proto::v1::{Attr, ErrorCode, TrashEntry, TrashKey, TrashKeys, tree_change};
 use dfs_proto::{FsError, FsResult, InodeNo};
@@ -254,6 +254,7 @@ impl History<'_> {
         let mut directories = Directories::new(self, path, to, foreign);
         let mut files = BTreeMap::<u64, Vec<_>>::new();
         let mut done = BTreeSet::new();
+        let mut settings = Vec::new();
 
         let wanted: BTreeSet<_> = selected.values().map(|entry| entry.key.number).collect();
         let filled: BTreeSet<_> = selected.keys().map(|path| parent_path(path).to_vec()).collect();
@@ -270,6 +271,9 @@ impl History<'_> {
             } else {
                 let name =
                     Bytes::copy_from_slice(live.rsplit(|byte| *byte == b'/').next().unwrap_or_default());
+                if name == S3_SETTINGS && directories.has_created(dir) {
+                    settings.push((dir, live.clone(), entry.clone()));
+                }
                 files.entry(entry.attr.ino).or_default().push((Target { dir, name, path: live }, entry));
             }
         }
@@ -288,6 +292,12 @@ impl History<'_> {
                 let Some((number, shortcoming)) = outcome.record(&path, result)? else { continue };
                 done.insert(number);
                 outcome.note(&path, shortcoming);
+            }
+        }
+
+        for (bucket, path, entry) in settings {
+            if done.contains(&entry.key.number) {
+                outcome.record(&path, self.renew_bucket_settings(bucket, &entry.attr).await)?;
             }
         }
 

@@ -1,0 +1,16 @@
+//! The attributes by which the gateway, restores, transfers and mounts know an S3 bucket
+//! (docs/formats/gateway.md). The number in a name is its format's version.
+
+use dfs_proto::v1::Attr;
+
+/// On the file with a bucket's settings: a JSON object.
+pub const SETTINGS_XATTR: &[u8] = b"user.s3.bucket.v1";
+/// The key of the settings that names their file's birth time, which no copy keeps.
+pub const BIRTH_KEY: &str = "born";
+
+/// The value of [`BIRTH_KEY`].
+#[must_use]
+pub fn birth_of(file: &Attr) -> String {
+    let born = file.btime.unwrap_or_default();
+    format!("{}.{:09}", born.seconds, born.nanos)
+}

@@ -1,0 +1,54 @@
+"""A bucket that is restored has the settings that it had."""
+
+import pytest
+
+from harness.basics import run
+
+from .site import Bucket, fails
+from .test_object_lock import after, locker, retaining_bucket
+
+RULES = [{"ID": "old", "Status": "Enabled", "Filter": {"Prefix": "tmp/"}, "Expiration": {"Days": 9}}]
+
+
+def with_rules(bucket):
+    bucket.put_bucket_lifecycle_configuration(LifecycleConfiguration={"Rules": RULES})
+    return bucket
+
+
+@pytest.mark.parametrize("source", ["trash", "snapshot"])
+def test_a_removed_bucket_returns_with_its_rules_and_its_default_retention(site, source):
+    bucket = with_rules(retaining_bucket(locker(site)))
+    site.dfs("snapshot", "create", "/", bucket.name)
+    site.dfs("rm", "-r", f"/{bucket.name}")
+
+    if source == "trash":
+        site.dfs("trash", "restore", f"/{bucket.name}")
+    else:
+        site.dfs("snapshot", "restore", "/", bucket.name, bucket.name)
+    assert bucket.get_bucket_lifecycle_configuration()["Rules"] == RULES
+    bucket.write("key")
+    assert bucket.head_object(Key="key")["ObjectLockRetainUntilDate"] > after(hours=23)
+
+
+def test_a_deleted_bucket_returns_with_its_rules(site, bucket):
+    with_rules(bucket).delete_bucket()
+    site.dfs("trash", "restore", "--all", f"/{bucket.name}")
+    assert bucket.get_bucket_lifecycle_configuration()["Rules"] == RULES
+
+
+def test_the_trash_brings_no_deleted_rules_back(site, bucket):
+    with_rules(bucket).delete_bucket_lifecycle()
+    assert not (bucket.dir / ".dfs-upload-settings").exists()
+
+    site.dfs("rm", "-r", f"/{bucket.name}")
+    site.dfs("trash", "restore", "--all", f"/{bucket.name}")
+    fails("NoSuchLifecycleConfiguration", bucket.get_bucket_lifecycle_configuration)
+
+
+def test_a_copy_of_a_bucket_gets_no_rules_from_a_restore(site, admin, bucket):
+    name = f"{bucket.name}-copy"
+    run("cp", "-a", with_rules(bucket).dir, site.top / name)
+    site.dfs("rm", "-r", f"/{name}")
+
+    site.dfs("trash", "restore", f"/{name}")
+    fails("NoSuchLifecycleConfiguration", Bucket(admin, name).get_bucket_lifecycle_configuration)
