@@ -3,6 +3,8 @@
 
 use dfs_proto::v1::Attr;
 
+/// On a directory that S3 has created as a bucket, or given a bucket's ACL.
+pub const BUCKET_XATTR: &[u8] = b"user.s3.directory.v1";
 /// On the file with a bucket's settings: a JSON object.
 pub const SETTINGS_XATTR: &[u8] = b"user.s3.bucket.v1";
 /// The key of the settings that names their file's birth time, which no copy keeps.

@@ -1,5 +1,6 @@
 """What ordinary tools on a mount can do to a bucket."""
 
+import os
 import time
 
 import pytest
@@ -45,6 +46,18 @@ def test_a_copy_of_a_bucket_can_be_removed_and_the_command_removes_the_bucket(si
 
     site.dfs("rm", "-r", f"/{bucket.name}")
     assert not bucket.dir.exists()
+
+
+@pytest.mark.parametrize("flags", ["-a", "-rp"])
+def test_put_leaves_the_permissions_of_a_bucket_that_a_team_shares(site, bucket, flags):
+    run("setfacl", "-m", "g:2000:rwx,d:g:2000:rwx,d:o::-", bucket.dir)
+    before = run("getfacl", "-n", bucket.dir).stdout
+    source = site.work / bucket.name
+    source.mkdir()
+    (source / "file").touch()
+
+    site.dfs("put", flags, f"{source}/.", f"/{bucket.name}")
+    assert (run("getfacl", "-n", bucket.dir).stdout, os.listdir(bucket.dir)) == (before, ["file"])
 
 
 def test_the_files_of_a_moved_folder_are_as_old_as_the_move(site, bucket):

@@ -1,13 +1,21 @@
 //! Recognises the directories of S3 buckets, whose permissions no upload may change.
 
 use crate::Inode;
+use crate::bucket_marks::BUCKET_XATTR;
 use dfs_proto::posix::acl::{self, Acl};
 use dfs_proto::tree::{S3_ARCHIVE, S3_SETTINGS};
 use dfs_proto::v1::ErrorCode;
 use dfs_proto::{FsResult, InodeNo};
 
-/// Whether a directory has a bucket's hidden files, or the default ACL that keeps new objects private.
+/// Whether a directory has a bucket's mark, its hidden files, or the default ACL that keeps new objects
+/// private.
 pub async fn is_bucket(dir: &Inode) -> FsResult<bool> {
+    match dir.xattr(BUCKET_XATTR).await {
+        Ok(None) => {}
+        Err(error) if error.code == ErrorCode::ErrorAccess => {}
+        marked => return marked.map(|_| true),
+    }
+
     if has_bucket_default(dir).await? && !is_in_private_bucket(dir).await? {
         return Ok(true);
     }

@@ -12,6 +12,8 @@ use crate::s3::bucket::Bucket;
 use crate::s3::errors::{Result, refuse};
 use crate::s3::record::Record;
 use crate::sorted_dirs::child;
+use bytes::Bytes;
+use dfs_client::bucket_marks::BUCKET_XATTR;
 use dfs_client::v1::SetAttr;
 use dfs_client::{FsResult, Inode, InodeNo};
 
@@ -45,6 +47,11 @@ impl Management {
 
 pub async fn manage(dir: &Inode) -> FsResult<()> {
     Access::of_mode(MANAGED_MODES[0]).store_default(dir).await
+}
+
+/// Keeps `dfs put` from changing a bucket's permissions, whatever its default ACL becomes.
+pub async fn mark(bucket: &Inode) -> FsResult<()> {
+    bucket.set_xattr(BUCKET_XATTR, Some(Bytes::from_static(b"1"))).await
 }
 
 /// The permissions of a directory in a managed bucket. The bucket decides who may search.
@@ -107,7 +114,8 @@ impl Store<'_> {
         if !grants.0.is_empty() {
             self.close_files(bucket, admits_more).await?;
         }
-        Ok(new.store(top).await?)
+        new.store(top).await?;
+        Ok(mark(top).await?)
     }
 
     /// Directories with permissions of their own keep them, as does everything below them.

@@ -148,12 +148,13 @@ impl Store<'_> {
     /// Creates a bucket's directory. It is private, unless it inherits a default ACL or the request has grants.
     pub async fn make_bucket_dir(&self, root: &Inode, name: &str, request: &AclRequest) -> Result<()> {
         if !request.is_explicit() && Management::of(root).await? == Management::Foreign {
-            root.make_dir(name.as_bytes(), 0).await?;
-            return Ok(());
+            let dir = root.make_dir(name.as_bytes(), 0).await?;
+            return Ok(directories::mark(&dir).await?);
         }
 
         let dir = root.make_dir_with_mode(name.as_bytes(), 0o700).await?;
         directories::manage(&dir).await?;
+        directories::mark(&dir).await?;
         if dir.attr().has_acl || !request.grants.0.is_empty() {
             Access::of_mode(0o700).with_grants(&request.grants, dir.attr()).store(&dir).await?;
         }

@@ -8,6 +8,7 @@ use crate::error::{About, CliError};
 use crate::json::TransferAction;
 use crate::transfer::sync::attributes::{Attributes, Step, plan};
 use crate::transfer::sync::tree::{InodeOf, Shape, Tree};
+use dfs_client::bucket_marks::BUCKET_XATTR;
 use dfs_client::transfer::is_bucket_default;
 use dfs_proto::posix::acl;
 use dfs_proto::tree::{S3_ARCHIVE, S3_SETTINGS};
@@ -79,7 +80,7 @@ impl<S: Tree, T: Tree> Engine<S, T> {
 
         let source = &item.inode.attributes;
         let kept = Attributes { atime: source.atime, mtime: source.mtime, ..dir.attributes.clone() };
-        if kept == *source || (self.options.archive && is_private_bucket(source)) {
+        if kept == *source || (self.options.archive && is_marked_bucket(source)) {
             return Ok(item);
         }
 
@@ -89,7 +90,7 @@ impl<S: Tree, T: Tree> Engine<S, T> {
 
         // An earlier run may have brought the hidden files.
         let is_copy =
-            self.options.archive && !is_private_bucket(&kept) && self.has_bucket_files(&item).await?;
+            self.options.archive && !is_marked_bucket(&kept) && self.has_bucket_files(&item).await?;
         if !is_copy {
             item.inode.attributes = kept;
         }
@@ -227,6 +228,7 @@ impl<S: Tree, T: Tree> Engine<S, T> {
     }
 }
 
-fn is_private_bucket(dir: &Attributes) -> bool {
-    dir.xattrs.get(acl::DEFAULT).is_some_and(|value| is_bucket_default(value))
+fn is_marked_bucket(dir: &Attributes) -> bool {
+    dir.xattrs.contains_key(BUCKET_XATTR)
+        || dir.xattrs.get(acl::DEFAULT).is_some_and(|value| is_bucket_default(value))
 }
