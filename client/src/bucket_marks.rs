@@ -7,6 +7,10 @@ use dfs_proto::v1::Attr;
 pub const BUCKET_XATTR: &[u8] = b"user.s3.directory.v1";
 /// On the file with a bucket's settings: a JSON object.
 pub const SETTINGS_XATTR: &[u8] = b"user.s3.bucket.v1";
+/// On the top of a bucket's archive. Only root can set it.
+pub const ARCHIVE_XATTR: &[u8] = b"trusted.s3.archive.v1";
+/// On settings and archives that were copied through a mount, until S3 stores something in the copy.
+pub const COPY_XATTR: &[u8] = b"user.s3.copy.v1";
 /// The key of the settings that names their file's birth time, which no copy keeps.
 pub const BIRTH_KEY: &str = "born";
 

@@ -10,7 +10,7 @@ use crate::attributes::Attributes;
 use crate::files::{Draft, FILE_MODE, found};
 use crate::http::Failure;
 use bytes::Bytes;
-use dfs_client::bucket_marks::{BIRTH_KEY, SETTINGS_XATTR, birth_of};
+use dfs_client::bucket_marks::{BIRTH_KEY, COPY_XATTR, SETTINGS_XATTR, birth_of};
 use dfs_client::v1::SetAttr;
 use dfs_client::{ErrorCode, FsResult, Inode, Replacing};
 use dfs_proto::limits::XATTR_VALUE_MAX;
@@ -163,7 +163,8 @@ impl Bucket {
         let (settings_file, json) = read_settings(&dir, attributes).await?;
         let mut settings = json.map(|json| Settings::decode(&json)).unwrap_or_default();
 
-        // A copy, or a restore into a live bucket, must neither bring back a rule nor end a default retention.
+        // A copy, or a restore into a live bucket, must neither bring back a rule nor end a default
+        // retention.
         if settings.0.remove(BIRTH_KEY) != settings_file.as_ref().map(|file| birth_of(file.attr())) {
             settings.set::<dto::BucketLifecycleConfiguration>(None);
             settings.set::<dto::ObjectLockConfiguration>(None);
@@ -276,6 +277,21 @@ impl Store<'_> {
         Ok(Bucket { settings: own.settings, versioning: own.versioning, ..bucket })
     }
 
+    /// A mount may remove the copy of a bucket only while that has nothing of its own.
+    pub async fn adopt_copy(&self, bucket: &Bucket) -> Result<()> {
+        let Some(settings) = &bucket.settings_file else { return Ok(()) };
+        if found(self.tenant.attributes.get(settings, COPY_XATTR).await)?.flatten().is_none() {
+            return Ok(());
+        }
+
+        // The settings come last, so that a repeated request still finds their mark.
+        let dir = self.gateway.tenants.own_inode(&bucket.dir).await?;
+        for name in [ARCHIVE_NAME, SETTINGS_NAME] {
+            found(async { dir.child(name).await?.set_xattr(COPY_XATTR, None).await }.await)?;
+        }
+        Ok(())
+    }
+
     pub fn owns(&self, inode: &Inode) -> bool {
         crate::files::owns(self.fs, inode)
     }
@@ -321,7 +337,10 @@ impl Store<'_> {
                 refuse!(InvalidBucketState, "{OPEN_SETTINGS}");
             }
 
-            // The trash must not keep deleted rules as the bucket's last settings, so an empty file follows them.
+            self.adopt_copy(&bucket).await?;
+
+            // The trash must not keep deleted rules as the bucket's last settings, so an empty file follows
+            // them.
             if settings.0.is_empty() && bucket.settings.0.contains_key(rules) {
                 attempts.outcome(bucket.store_settings(&settings).await).await?;
                 continue;

@@ -7,7 +7,7 @@ import pytest
 
 from harness.basics import run, wait_for
 
-from .site import further_gateway
+from .site import Bucket, further_gateway
 
 pytestmark = pytest.mark.needs("rsync")
 
@@ -36,16 +36,29 @@ def test_a_cleanup_keeps_the_versions_and_settings(site, bucket, cleanup):
     assert bucket.get_bucket_tagging()["TagSet"] == tags
 
 
-def test_a_copy_of_a_bucket_can_be_removed_and_the_command_removes_the_bucket(site, bucket):
+@pytest.mark.parametrize("command", ["rsync -a $0/ $1", "cp -a $0 $1", "rsync -aX $0/ $1; rsync -aXI $0/ $1"])
+def test_a_copy_of_a_bucket_can_be_removed_and_the_command_removes_the_bucket(site, bucket, command):
     bucket.versioned().write("key")
     bucket.delete_object(Key="key")
 
     copy = site.top / f"{bucket.name}-copy"
-    run("rsync", "-a", f"{bucket.dir}/", copy)
+    run("sh", "-ec", command, bucket.dir, copy)
     run("rm", "-r", copy)
 
     site.dfs("rm", "-r", f"/{bucket.name}")
     assert not bucket.dir.exists()
+
+
+def test_a_copy_that_s3_has_written_to_keeps_its_versions_and_settings(site, admin, bucket):
+    tags = [{"Key": "team", "Value": "web"}]
+    bucket.versioned().put_bucket_tagging(Tagging={"TagSet": tags})
+    first = bucket.write("key")
+    run("cp", "-a", bucket.dir, f"{bucket.dir}-copy")
+    copy = Bucket(admin, f"{bucket.name}-copy")
+    second = copy.write("key")
+
+    assert run("rm", "-rf", copy.dir, check=False).returncode != 0
+    assert (copy.versions(), copy.get_bucket_tagging()["TagSet"]) == ([second, first], tags)
 
 
 @pytest.mark.parametrize("flags", ["-a", "-rp"])

@@ -12,13 +12,11 @@ use crate::s3::bucket::{ARCHIVE_NAME, Bucket, Versioning};
 use crate::s3::errors::{Result, refuse};
 use crate::s3::slot::Slot;
 use bytes::Bytes;
+use dfs_client::bucket_marks::ARCHIVE_XATTR;
 use dfs_client::v1::SetAttr;
 use dfs_client::v1::tree_change::Op;
 use dfs_client::{ErrorCode, FsResult, Inode, InodeNo};
 use dfs_proto::posix::attr::STICKY;
-
-/// Marks the top. Only root can set it. The number is the format's version.
-const ARCHIVE_XATTR: &[u8] = b"trusted.s3.archive.v1";
 
 async fn wanted_access(bucket: &Inode) -> FsResult<Access> {
     let may_write = |permission| if permission & (WRITE | SEARCH) == WRITE | SEARCH { ALL } else { 0 };
@@ -81,6 +79,7 @@ impl Store<'_> {
 
     /// The archive's top. It is complete before it gets its name, because others use it at once.
     pub async fn ensure_archive(&self, bucket: &Bucket) -> Result<Inode> {
+        self.adopt_copy(bucket).await?;
         if let Some(top) = self.archive(bucket).await? {
             return Ok(top);
         }

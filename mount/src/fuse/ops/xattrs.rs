@@ -8,6 +8,7 @@ use crate::fuse::reply::{Responder, at_once};
 use crate::fuse::state::{Dfs, MountState};
 use crate::fuse::xattr_cache::{Key, Validity, is_plain};
 use bytes::Bytes;
+use dfs_client::bucket_marks::COPY_XATTR;
 use dfs_proto::v1::{Attr, ErrorCode};
 use dfs_proto::{FsResult, InodeNo};
 use fuser::{Errno, ReplyEmpty, ReplyXattr, Request};
@@ -34,8 +35,10 @@ impl Dfs {
         let replace = flags & libc::XATTR_REPLACE != 0;
         self.change(request, reply, move |fs, caller| async move {
             let _locked = fs.inodes.names.request_in(ino);
-            let set =
-                fs.client.setxattr(&caller.xattr_cred(&fs, &key), ino, &key, &value, create, replace).await;
+            let cred = caller.xattr_cred(&fs, &key);
+            Box::pin(fs.mark_bucket_copy(&cred, ino, &key)).await?;
+
+            let set = fs.client.setxattr(&cred, ino, &key, &value, create, replace).await;
             fs.xattr_changed(caller.thread, ino, &key);
             set
         });
@@ -107,7 +110,9 @@ impl MountState {
     /// The names, each followed by a zero byte.
     async fn listxattr(&self, caller: Caller, ino: InodeNo) -> FsResult<Bytes> {
         let fetch = async {
-            let names = self.client.listxattr(&caller.cred(self), ino).await?;
+            let mut names = self.client.listxattr(&caller.cred(self), ino).await?;
+            // `rsync -X` would remove the mark, which its source lacks.
+            names.retain(|name| name[..] != *COPY_XATTR);
             Ok(names.iter().flat_map(|name| [name, &b"\0"[..]]).flatten().copied().collect())
         };
         // A write removes `security.capability`.

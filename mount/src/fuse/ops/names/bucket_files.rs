@@ -1,10 +1,13 @@
 //! Protects the hidden files in which an S3 bucket keeps its settings and versions.
 //!
 //! `rsync --delete`, `git clean` and `find -delete` take them for leftovers. So a mount does not remove,
-//! rename or replace them. S3 clients and `dfs rm` do. A plain copy of a bucket lacks the gateway's xattrs,
-//! and is not protected.
+//! rename or replace them. S3 clients and `dfs rm` do.
+//!
+//! A copy of a bucket is not protected. A plain one lacks the gateway's xattrs. If a program such as `cp -a`
+//! sets those, the mount adds a mark, which the gateway removes when it stores a version or a setting there.
 
 use crate::fuse::state::MountState;
+use dfs_client::bucket_marks::{ARCHIVE_XATTR, COPY_XATTR, SETTINGS_XATTR};
 use dfs_proto::tree::{S3_ARCHIVE, S3_DIRECTORY_VERSION, S3_FILE_VERSION, S3_SETTINGS};
 use dfs_proto::v1::{Attr, Cred, ErrorCode};
 use dfs_proto::{FsError, FsResult, InodeNo};
@@ -25,12 +28,22 @@ impl MountState {
 
         // A delete marker has no xattr, so its archive decides.
         let marked = if is_version(name) { self.archive_around(cred, dir).await? } else { Some(file) };
-        if marked.is_none_or(|attr| attr.bare) {
-            return Ok(());
+        let Some(marked) = marked.filter(|attr| !attr.bare) else { return Ok(()) };
+        match self.client.getxattr(cred, InodeNo(marked.ino), COPY_XATTR).await {
+            Err(error) if matches!(error.code, ErrorCode::ErrorNoData | ErrorCode::ErrorAccess) => {}
+            copy => return copy.map(drop),
         }
 
         let text = "this is part of an S3 bucket: remove it with an S3 client or `dfs rm`";
         Err(FsError::new(ErrorCode::ErrorNotPermitted, text))
+    }
+
+    /// Comes before an xattr is set. Marks a new file that this makes the copy of a bucket's hidden file.
+    pub async fn mark_bucket_copy(&self, cred: &Cred, ino: InodeNo, xattr: &[u8]) -> FsResult<()> {
+        if [SETTINGS_XATTR, ARCHIVE_XATTR].contains(&xattr) && self.client.getattr(ino).await?.bare {
+            self.client.setxattr(cred, ino, COPY_XATTR, b"1", false, false).await?;
+        }
+        Ok(())
     }
 
     async fn entry_of(&self, cred: &Cred, dir: InodeNo, name: &[u8]) -> FsResult<Option<Attr>> {
