@@ -52,6 +52,9 @@ pub struct Record {
     /// Of a multipart upload: the headers that take effect when it is completed.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub options: BTreeMap<String, String>,
+    /// Of a multipart upload: the inode of the directory in whose quotas its parts count.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub charged: Option<u64>,
     /// S3 has set the file's ACL, which therefore ends with the object.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub granted: bool,

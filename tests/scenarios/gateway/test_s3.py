@@ -453,6 +453,34 @@ def test_the_directory_of_uploads_is_no_way_around_a_homes_quota(site, admin, an
         wait_for("the sweep has removed it all", lambda: not staging.exists())
 
 
+def test_unfinished_uploads_count_in_a_homes_quota_but_not_beside_their_object(site, admin, ann):
+    homes = Bucket.from_mount(admin)
+    (homes.dir / "ann").mkdir()
+    os.chown(homes.dir / "ann", 1001, 2000)
+    site.dfs("quota", "set", f"/{homes.name}/ann", "--bytes", "4MiB")
+    bucket = homes.through(ann.s3)
+    data = bytes(3 * MIB)
+
+    def begin(key):
+        upload = bucket.begin_upload(key)
+        part = {"Key": key, "UploadId": upload["UploadId"], "PartNumber": 1}
+        upload["MultipartUpload"]["Parts"][0]["ETag"] = bucket.upload_part(**part, Body=data)["ETag"]
+        return upload
+
+    aborted = begin("ann/dir/aborted")
+    fails("InvalidRequest", bucket.complete_multipart_upload, **aborted, MpuObjectSize=1)
+    fails("QuotaExceeded", bucket.write, key="ann/put", body=data)
+    bucket.abort_multipart_upload(Key=aborted["Key"], UploadId=aborted["UploadId"])
+    assert os.listdir(homes.dir / "ann") == []
+
+    bucket.complete_multipart_upload(**begin("ann/dir/key"))
+    assert (bucket.read("ann/dir/key"), os.listdir(homes.dir / "ann")) == (data, ["dir"])
+
+    fails("QuotaExceeded", begin, key="ann/second")
+    with further_gateway(site, upload_expiry_s=1):
+        wait_for("the upload has expired", lambda: os.listdir(homes.dir / "ann") == ["dir"])
+
+
 def test_concurrent_completions_make_one_version(site, admin, bucket):
     bucket.versioned().write("part", bytes(5 * MIB))
     upload = {"Key": "key", "UploadId": bucket.create_multipart_upload(Key="key")["UploadId"]}

@@ -76,7 +76,8 @@ impl Store<'_> {
 
             let is_top = parent.attr().ino == bucket.dir.attr().ino;
             for DirEntry { name, .. } in entries? {
-                let is_removed_later = is_top && (name == SETTINGS_NAME || name == own_uploads.name());
+                let is_removed_later = (is_top && (name == SETTINGS_NAME || name == own_uploads.name()))
+                    || own_uploads.is_charges_name(&name);
                 let Some(entry) = found(parent.child(&name).await)?.filter(|_| !is_removed_later) else {
                     continue;
                 };

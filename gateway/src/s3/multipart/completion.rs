@@ -6,7 +6,7 @@
 //! A client may also repeat it while the first still runs. The version's label therefore derives from the
 //! upload's id, and the attempt that comes second finds that version instead of adding one.
 
-use super::{Upload, checksums};
+use super::{Upload, checksums, part_name};
 use crate::files::found;
 use crate::s3::bucket::{Bucket, Versioning};
 use crate::s3::conditions::Preconditions;
@@ -112,10 +112,30 @@ impl Store<'_> {
         promise.give(self.slot(bucket, &input.key)?.announce(&mut options, last_part_at, random).await?);
 
         let _turn = self.tenant.turns.queue(&upload.path).lock_owned().await;
-        match self.find_completed(bucket, input).await? {
-            Some(stored) => Ok(stored),
-            None => self.join_parts(bucket, &upload, input, request, &options).await,
+        if let Some(stored) = self.find_completed(bucket, input).await? {
+            return Ok(stored);
         }
+
+        let join = Box::pin(self.join_parts(bucket, &upload, input, request, &options));
+        let Some(charges) = &upload.charges else { return join.await };
+
+        // The object takes the place of its parts in the quotas.
+        let numbers = listed_parts(input).iter().filter_map(|listed| listed.part_number);
+        let names: Vec<_> = numbers.map(part_name).collect();
+        let steps = async {
+            for name in &names {
+                charges.release(name).await?;
+            }
+            join.await
+        };
+
+        let joined = steps.await;
+        if joined.is_err() {
+            for name in &names {
+                charges.restore(&upload.dir, name).await;
+            }
+        }
+        joined
     }
 
     async fn join_parts(
@@ -154,7 +174,12 @@ impl Store<'_> {
             upload: input.upload_id.clone(),
             ..Content::default()
         };
-        let record = Record { key: String::new(), options: Default::default(), ..upload.record.clone() };
+        let record = Record {
+            key: String::new(),
+            options: Default::default(),
+            charged: None,
+            ..upload.record.clone()
+        };
         self.commit(bucket, &input.key, NewObject { draft, record, content }, options).await
     }
 

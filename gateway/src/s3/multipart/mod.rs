@@ -9,6 +9,7 @@
 //! An open upload is a hidden directory whose record has the object's key and metadata. Each part is a file
 //! in it with a record of its own.
 
+mod charges;
 mod checksums;
 mod completion;
 mod listing;
@@ -29,6 +30,7 @@ use super::{Store, payload};
 use crate::attributes::Attributes;
 use crate::files::{Draft, found};
 use crate::sorted_dirs::child;
+use charges::Charges;
 use dfs_client::v1::Timestamp;
 use dfs_client::{FsResult, Inode};
 use hyper::HeaderMap;
@@ -52,6 +54,11 @@ struct Upload {
     dir: Inode,
     path: String,
     record: Record,
+    charges: Option<Charges>,
+}
+
+fn part_name(number: i32) -> String {
+    format!("{number:05}")
 }
 
 impl Upload {
@@ -80,13 +87,28 @@ impl Upload {
     async fn publish_part(&self, number: i32, draft: &Draft, content: Content) -> Result<Option<dto::ETag>> {
         let etag = dto::ETag::Strong(content.etag.clone());
         Record::default().attach(draft, content, Timestamp::from_system(SystemTime::now())).await?;
-        found(draft.file.publish(format!("{}/{number:05}", self.path), true).await)?
-            .ok_or_else(|| s3_error!(NoSuchUpload))?;
+
+        let name = part_name(number);
+        let publish = async {
+            if let Some(charges) = &self.charges {
+                draft.sync().await?;
+                charges.add(&draft.file.inode().await?, &name).await?;
+            }
+            draft.file.publish(format!("{}/{name}", self.path), true).await
+        };
+
+        let published = publish.await;
+        if let Some(charges) = &self.charges
+            && published.is_err()
+        {
+            charges.restore(&self.dir, &name).await;
+        }
+        found(published)?.ok_or_else(|| s3_error!(NoSuchUpload))?;
         Ok(Some(etag))
     }
 
     async fn part(&self, number: i32, attributes: &Attributes) -> FsResult<Option<Object>> {
-        let Some(inode) = child(&self.dir, format!("{number:05}").as_bytes()).await? else { return Ok(None) };
+        let Some(inode) = child(&self.dir, part_name(number).as_bytes()).await? else { return Ok(None) };
         Object::load(inode, attributes).await
     }
 }
@@ -131,7 +153,8 @@ impl Store<'_> {
             && let Some(record) = found(Record::load(&dir, &self.tenant.attributes).await)?
             && record.key == key
         {
-            return Ok(Upload { dir, path: format!("/{bucket}/{}/{id}", staging.name()), record });
+            let charges = staging.charges(id, &record).await?;
+            return Ok(Upload { dir, path: format!("/{bucket}/{}/{id}", staging.name()), record, charges });
         }
         refuse!(NoSuchUpload, "The upload does not exist: it was completed or aborted, or has expired.")
     }
@@ -173,7 +196,9 @@ impl Store<'_> {
                 dto::ServerSideEncryption::AES256.to_owned(),
             );
         }
-        Ok(Record { key: key.to_owned(), options, ..Record::from_request(headers)? })
+
+        let charged = self.dir_to_charge(&slot).await?;
+        Ok(Record { key: key.to_owned(), options, charged, ..Record::from_request(headers)? })
     }
 
     pub async fn create_multipart_upload(

@@ -2,8 +2,10 @@
 //! gateway can continue an upload.
 //!
 //! A user may be able to write only a directory below the bucket, such as a home. The gateway then adds and
-//! removes that user's directory on its own account. A mount can fill it too, so it gets the home's quota.
+//! removes that user's directory on its own account. A mount can fill it too, so it gets the home's limits.
+//! The parts also count in the home itself: see [`Charges`].
 
+use super::charges::Charges;
 use crate::files::found;
 use crate::now_ms;
 use crate::s3::Store;
@@ -18,6 +20,7 @@ use dfs_client::v1::{DirEntry, Kind, Quota, SetAttr, SetTrash};
 use dfs_client::{
     Attr, Cred, ErrorCode, FileSystem, FsError, FsResult, Inode, InodeNo, Replacing, TEMPORARY_PREFIX,
 };
+use dfs_proto::tree::S3_XATTR;
 use futures::{StreamExt, TryStreamExt};
 use std::time::{Duration, SystemTime};
 
@@ -125,9 +128,17 @@ impl<'s> Staging<'s> {
     pub async fn create(&self, record: &Record) -> FsResult<String> {
         let id = format_id(now_ms(), rand::random());
         for _ in 0..ATTEMPTS {
-            if found(self.try_create(&id, record).await)?.is_some() {
-                return Ok(id);
+            if found(self.try_create(&id, record).await)?.is_none() {
+                continue;
             }
+
+            if let Some(parent) = record.charged
+                && let Err(error) = Charges::create(self.fs, parent, &self.charges_name(&id)).await
+            {
+                self.remove(&id).await?;
+                return Err(error);
+            }
+            return Ok(id);
         }
         Err(ErrorCode::ErrorBusy.into())
     }
@@ -170,9 +181,40 @@ impl<'s> Staging<'s> {
         Ok(uploads)
     }
 
+    fn charges_name(&self, id: &str) -> String {
+        format!("{}-{id}", self.name)
+    }
+
+    /// Whether this is the directory of the [`Charges`] of one of these uploads.
+    pub fn is_charges_name(&self, name: &[u8]) -> bool {
+        name.starts_with(self.charges_name("").as_bytes())
+    }
+
+    pub(super) async fn charges(&self, id: &str, record: &Record) -> FsResult<Option<Charges>> {
+        let Some(parent) = record.charged else { return Ok(None) };
+        Charges::find(self.fs, parent, &self.charges_name(id), self.uid).await
+    }
+
+    /// `ErrorNotEmpty`: a part has just arrived.
+    async fn remove_charges(&self, id: &str, upload: &Inode) -> FsResult<()> {
+        let stored = found(upload.xattr(S3_XATTR).await)?.flatten().unwrap_or_default();
+        let record = Record::decode(&stored, upload.attr());
+        let Some(Charges { parent, dir }) = self.charges(id, &record).await? else { return Ok(()) };
+
+        found(self.empty(&dir).await)?;
+        found(parent.remove_dir(self.charges_name(id).as_bytes()).await).map(drop)
+    }
+
     pub async fn remove(&self, id: &str) -> FsResult<()> {
         for _ in 0..ATTEMPTS {
             let Some(dir) = &self.find(id).await? else { return Ok(()) };
+
+            // They go first, because only the upload's record leads to them.
+            match self.remove_charges(id, dir).await {
+                Err(error) if error.code == ErrorCode::ErrorNotEmpty => continue,
+                removed => removed?,
+            }
+
             let parts = found(list_names(dir, |entry| entry.kind() == Kind::File).await)?.unwrap_or_default();
             futures::stream::iter(parts)
                 .map(|part| async move { found(dir.unlink(&part).await) })
@@ -237,13 +279,13 @@ impl<'s> Staging<'s> {
 }
 
 /// Parts need neither the trash nor versions. They only cost space if this is not permitted.
-async fn keep_no_history(dir: &Inode) {
+pub(super) async fn keep_no_history(dir: &Inode) {
     for change in [Op::SetTrash(SetTrash { seconds: Some(0) }), Op::SetVersions(0)] {
         let _optional = dir.change_tree(change).await;
     }
 }
 
-async fn quota_of(dir: &Inode) -> FsResult<Quota> {
+pub(super) async fn quota_of(dir: &Inode) -> FsResult<Quota> {
     Ok(dir.query_tree(Topic::Usage).await?.usages.pop().and_then(|tree| tree.quota).unwrap_or_default())
 }
 
@@ -278,7 +320,7 @@ fn is_id(text: &str) -> bool {
     text.len() == 12 + 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-fn is_private_dir(attr: &Attr, uid: u32) -> bool {
+pub(super) fn is_private_dir(attr: &Attr, uid: u32) -> bool {
     let others_can_write = attr.mode & 0o022 != 0;
     attr.kind() == Kind::Dir && attr.uid == uid && !others_can_write
 }
