@@ -2,10 +2,14 @@
 
 import json
 import os
+import re
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 
-from harness.basics import run, wait_for
+from harness.basics import fetch, run, wait_for
 
 from .site import Bucket, User, fails, start_site
 from .test_acls import AS_BEN, mode, move_in, readable_by_ben, team_bucket
@@ -142,6 +146,39 @@ def test_versions_keep_the_denial_of_a_member_after_a_delete(ann, ben, cat):
     bucket.delete_object(Key="key")
     fails("AccessDenied", bucket.through(ben.s3).read, key="key", VersionId=version)
     assert bucket.through(cat.s3).read("key", VersionId=version) == b"data"
+
+
+def master_metric(name):
+    _, metrics = fetch(os.environ["DFS_METRICS_URLS"].split(",")[0])
+    return int(re.search(rf"^{name} (\d+)", metrics, re.MULTILINE)[1])
+
+
+def test_a_version_stays_closed_if_its_file_goes_during_the_request(sandbox):
+    site = start_site(sandbox, settings={"session_ttl_s": 60})
+    site.top.chmod(0o1777)
+    bucket = team_bucket(User(site, "ann", "--user", "1001:2000")).versioned()
+    ben = User(site, "ben", "--user", "1002:2000")
+    version = bucket.write("key")
+    (bucket.dir / "key").chmod(0o600)
+    fails("AccessDenied", bucket.through(ben.s3).read, key="key", VersionId=version)
+
+    # The request finds the key's file, and then waits for a stopped mount's lease on the version.
+    holder = site.mount("holder", f"subdir=/{bucket.name}/.dfs-uploaded/key")
+    command = ["dd", f"of={holder / twin(bucket, 'key', version).name}", "conv=notrunc", "bs=4", "status=none"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, bufsize=0) as writer, ThreadPoolExecutor() as pool:
+        writer.stdin.write(b"data")
+        positions = Path(f"/proc/{writer.pid}/fdinfo/1")
+        wait_for("the write is buffered", lambda: positions.read_text().startswith("pos:\t4\n"))
+
+        with site.frozen("holder"):
+            recalls = master_metric("dfs_master_lease_recalls_total")
+            response = pool.submit(ben.signed, "GET", f"/{bucket.name}/key?versionId={version}")
+            wait_for("the request waits", lambda: master_metric("dfs_master_lease_recalls_total") > recalls)
+
+            site.dfs("rm", f"/{bucket.name}/key")
+            wait_for("the file is in the trash", lambda: master_metric("dfs_cluster_trash_bytes") > 0)
+            assert not response.done()
+        assert response.result().status in (403, 503), response.result().data
 
 
 @pytest.mark.needs("setfattr")
