@@ -26,7 +26,7 @@ use futures::future::{BoxFuture, FusedFuture};
 use std::io;
 use std::path::Path;
 use std::pin::pin;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -144,7 +144,8 @@ impl FileCache {
 
         *open.helper_answer.lock() = HelperAnswer::Awaited;
         let mut helper = pin!(self.run_helper(&attr).fuse());
-        let mut witness = pin!(self.run_witness(open, &attr).fuse());
+        let has_witness = AtomicBool::new(false);
+        let mut witness = pin!(self.run_witness(open, &attr, &has_witness).fuse());
         let outcome = tokio::select! {
             outcome = &mut helper => outcome,
             Outcome::Stored = &mut witness => Outcome::Stored,
@@ -154,13 +155,14 @@ impl FileCache {
         self.record_outcome(ino, &answer, outcome);
 
         // Either process may be the one that has stored the size, and has yet to zero the last page.
-        let mut other = if helper.is_terminated() { witness.left_future() } else { helper.right_future() };
-        let is_exiting = (&mut other).now_or_never().is_none();
+        let is_witness_running = has_witness.load(Ordering::SeqCst) && !witness.is_terminated();
+        let is_exiting = is_witness_running || !helper.is_terminated();
         open.is_helper_exiting.store(is_exiting, Ordering::SeqCst);
         drop(storing);
         drop(stored);
 
         if is_exiting {
+            let other = if is_witness_running { witness.left_future() } else { helper.right_future() };
             let _in_time = timeout(EXIT_WAIT, other).await;
             open.is_helper_exiting.store(false, Ordering::SeqCst);
         }
@@ -187,19 +189,14 @@ impl FileCache {
         }
     }
 
-    async fn run_witness(&self, open: &OpenInode, attr: &Attr) -> Outcome {
-        while !self.needs_witness(open) {
-            if matches!(*open.helper_answer.lock(), HelperAnswer::NoHelper) {
-                return Outcome::GaveUp;
-            }
+    async fn run_witness(&self, open: &OpenInode, attr: &Attr, has_started: &AtomicBool) -> Outcome {
+        let is_answered = || matches!(*open.helper_answer.lock(), HelperAnswer::Given { .. });
+        while !(is_answered() && self.requests.has_any(open.ino)) {
             sleep(POLL).await;
         }
-        self.run_helper(attr).await
-    }
 
-    fn needs_witness(&self, open: &OpenInode) -> bool {
-        let is_answered = matches!(*open.helper_answer.lock(), HelperAnswer::Given { .. });
-        is_answered && self.requests.has_any(open.ino)
+        has_started.store(true, Ordering::SeqCst);
+        self.run_helper(attr).await
     }
 
     /// Has a process request the attributes until the kernel has stored them.
