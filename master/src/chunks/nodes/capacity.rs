@@ -1,0 +1,151 @@
+//! The chunk daemons' free space, and the candidates for new replicas.
+
+use super::{Node, Nodes, load};
+use crate::chunks::placement::{Candidate, Health};
+use dfs_proto::limits::OPERATION_MS;
+use dfs_proto::v1::{self, Heartbeat};
+use dfs_proto::{ByteLen, NodeId};
+use std::time::Duration;
+
+/// Space of all daemons that are not dead, in bytes.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Space {
+    pub total: u64,
+    pub free: u64,
+    /// Bytes used by chunks.
+    pub chunks: u64,
+}
+
+impl Nodes {
+    /// The daemons for placement to choose from.
+    pub fn candidates(&self) -> Vec<Candidate> {
+        self.candidates_for(ByteLen(0))
+    }
+
+    /// The candidates for a chunk that initially needs `least` bytes.
+    pub fn candidates_for(&self, least: ByteLen) -> Vec<Candidate> {
+        let now = self.clock.boot();
+        let table = self.table();
+        let medians = table.medians();
+        table.nodes.values().filter_map(|node| node.candidate(now, least, &medians)).collect()
+    }
+
+    /// Whether all daemons that take chunks have reported less free space than `least`. A recently seen
+    /// daemon counts too, because it may return before the writer gives up. With a `quorum` above 1 it
+    /// suffices that fewer daemons than that have space.
+    pub fn are_full(&self, least: ByteLen, quorum: usize) -> bool {
+        let now = self.clock.boot();
+        let gone = Duration::from_millis(OPERATION_MS);
+        let table = self.table();
+        let mut taking = table
+            .nodes
+            .values()
+            .filter(|node| !node.row.draining && now.saturating_sub(node.seen) < gone)
+            .peekable();
+        let is_full = |node: &Node| node.heartbeat.as_ref().is_some_and(|beat| free_for(beat, least) < least);
+        taking.peek().is_some() && taking.filter(|node| !is_full(node)).count() < quorum
+    }
+
+    /// Adjusts a daemon's free space, until its next heartbeat, for bytes that it is about to store or
+    /// delete. Otherwise all decisions between two heartbeats would choose the same emptiest daemon and
+    /// overfill it.
+    pub fn expect_bytes(&self, node: NodeId, more: i64) {
+        let mut table = self.table();
+        if let Some(beat) = table.nodes.get_mut(&node).and_then(|node| node.heartbeat.as_mut()) {
+            beat.free_bytes = beat.free_bytes.saturating_sub_signed(more).min(beat.total_bytes);
+        }
+    }
+
+    /// Space of the daemons that are not dead.
+    pub fn space(&self) -> Space {
+        let now = self.clock.boot();
+        let table = self.table();
+        let mut space = Space::default();
+        for node in table.nodes.values().filter(|node| node.health(now) != Health::Dead) {
+            if let Some(heartbeat) = &node.heartbeat {
+                space.total = space.total.saturating_add(heartbeat.total_bytes);
+                space.free = space.free.saturating_add(heartbeat.free_bytes);
+                space.chunks = space.chunks.saturating_add(heartbeat.used_bytes);
+            }
+        }
+        space
+    }
+}
+
+impl Node {
+    /// None: it has sent no heartbeat yet.
+    pub(super) fn candidate(
+        &self,
+        now: Duration,
+        least: ByteLen,
+        medians: &load::Medians,
+    ) -> Option<Candidate> {
+        let heartbeat = self.heartbeat.as_ref()?;
+        Some(Candidate {
+            node: NodeId(self.row.node),
+            domain: self.domain(),
+            free: free_for(heartbeat, least),
+            total: ByteLen(heartbeat.total_bytes),
+            penalty: load::penalty(medians.slowness(self.load())),
+            health: self.health(now),
+            draining: self.row.draining,
+        })
+    }
+}
+
+/// A daemon's free space for a chunk that initially needs `least` bytes. A chunk lives in one directory, so
+/// the result is zero if no single directory has that much.
+fn free_for(beat: &Heartbeat, least: ByteLen) -> ByteLen {
+    let takes = |dir: &v1::DirState| !dir.failed && dir.free_bytes >= least.get();
+    ByteLen(if beat.dirs.is_empty() || beat.dirs.iter().any(takes) { beat.free_bytes } else { 0 })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::chunks::nodes::tests::{DEAD, Stopped, seconds};
+    use dfs_proto::v1::NodeRow;
+    use std::sync::Arc;
+
+    #[test]
+    fn daemons_are_full_when_all_say_so_that_may_be_there_in_time() {
+        let row = |node| NodeRow { node, ..NodeRow::default() };
+        let nodes = Nodes::new(Arc::new(Stopped), vec![row(1), row(2)], seconds(100.0), DEAD);
+        let change = |node: u64, how: &dyn Fn(&mut Node)| {
+            nodes.table().nodes.get_mut(&NodeId(node)).into_iter().for_each(how);
+        };
+        let beat = |node: u64, free_bytes: u64| {
+            let heartbeat = Heartbeat { free_bytes, ..Heartbeat::default() };
+            change(node, &|node| node.heartbeat = Some(heartbeat.clone()));
+        };
+        beat(1, 9);
+        assert!(!nodes.are_full(ByteLen(10), 1), "one has said nothing yet");
+
+        beat(2, 9);
+        assert!(nodes.are_full(ByteLen(10), 1) && !nodes.are_full(ByteLen(9), 1));
+        beat(2, 10);
+        change(2, &|node| node.seen = seconds(50.0));
+        assert!(!nodes.are_full(ByteLen(10), 1), "it may come back");
+
+        change(2, &|node| node.seen = seconds(40.0));
+        assert!(nodes.are_full(ByteLen(10), 1), "it has been away for too long");
+        change(2, &|node| node.seen = seconds(100.0));
+        nodes.set_draining(NodeId(2), true);
+        assert!(nodes.are_full(ByteLen(10), 1), "it takes nothing");
+
+        nodes.set_draining(NodeId(1), true);
+        assert!(!nodes.are_full(ByteLen(10), 1), "there is none that could be full");
+    }
+
+    #[test]
+    fn free_space_split_across_directories_does_not_fit_a_chunk() {
+        let row = NodeRow { node: 1, ..NodeRow::default() };
+        let nodes = Nodes::new(Arc::new(Stopped), vec![row], seconds(100.0), DEAD);
+        let dir = |free_bytes| v1::DirState { free_bytes, ..v1::DirState::default() };
+        let heartbeat = Heartbeat { free_bytes: 17, dirs: vec![dir(8), dir(9)], ..Heartbeat::default() };
+        nodes.table().nodes.values_mut().for_each(|node| node.heartbeat = Some(heartbeat.clone()));
+        let free = |least| nodes.candidates_for(ByteLen(least))[0].free;
+        assert_eq!((free(0), free(9), free(10)), (ByteLen(17), ByteLen(17), ByteLen(0)));
+        assert!(nodes.are_full(ByteLen(10), 1) && !nodes.are_full(ByteLen(9), 1));
+    }
+}
