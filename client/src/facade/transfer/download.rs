@@ -2,10 +2,12 @@
 
 use super::error::{About, Cause, Result, TransferError, failed};
 use super::overlap::ClusterOperand;
+use super::recheck::Recheck;
 use super::{Access, Control, Options, STEP, bytes_of, local_access, ranges, refuse_overlap, temporary_name};
 use crate::tree::{Walk, join};
 use crate::{FileSystem, Inode, InodeNo, OpenFile, OpenFlags};
 use bytes::Bytes;
+use dfs_proto::checksum::crc32c_append;
 use dfs_proto::posix::acl;
 use dfs_proto::v1::{Attr, ErrorCode, Kind, Timestamp};
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, XattrFlags};
@@ -56,24 +58,33 @@ impl Download<'_> {
         self.download_entry(path, attr, &follow_file_link(local)?).await
     }
 
-    /// Writes a whole file to a pipe. It may grow meanwhile: what is there is read to its end.
+    /// Writes a whole file to a pipe. It may grow meanwhile: what is there is read to its end. If it is
+    /// rewritten, the call fails after the last byte.
     pub async fn stream(&self, path: &[u8], attr: &Attr, output: &mut (impl AsyncWrite + Unpin)) -> Result {
         self.require_readable_file(path, attr)?;
         let ino = InodeNo(attr.ino);
         let open = self.fs.client.open(&self.fs.cred, ino, READ).await.about(path)?;
         let copy = async {
-            let size = self.fs.client.getattr(ino).await.about(path)?.size;
+            let before = self.fs.client.getattr(ino).await.about(path)?;
             let mut at = 0;
+            let mut checksum = 0;
             loop {
                 let block = self.fs.client.read(&open, at, STEP).await.about(path)?;
                 if block.is_empty() {
-                    output.flush().await.map_err(TransferError::Output)?;
-                    return if at < size { Err(failed(path, Cause::Shortened)) } else { Ok(()) };
+                    break;
                 }
                 output.write_all(&block).await.map_err(TransferError::Output)?;
                 at += block.len() as u64;
+                checksum = crc32c_append(checksum, &block);
                 self.control.observer.add_bytes(block.len() as u64);
             }
+
+            output.flush().await.map_err(TransferError::Output)?;
+            if at < before.size {
+                return Err(failed(path, Cause::Shortened));
+            }
+            let recheck = Recheck { client: &self.fs.client, open: &open, path, before: &before };
+            recheck.against_checksum(at, checksum).await
         };
 
         let copied = self.control.unless_interrupted(copy).await;
@@ -141,8 +152,13 @@ impl Download<'_> {
         }
 
         let mode = if old.is_some() { 0o600 } else { self.without_acl(path, attr).await?.mode & 0o777 };
-        let file =
-            File::options().write(true).create_new(true).mode(mode).open(&part).about(bytes_of(local))?;
+        let file = File::options()
+            .read(true)
+            .write(true)
+            .create_new(true)
+            .mode(mode)
+            .open(&part)
+            .about(bytes_of(local))?;
 
         let file = Arc::new(file);
         let work = async {
@@ -211,6 +227,8 @@ impl Download<'_> {
                 copied.and(client.release(own).await.about(path))
             };
             ranges::copy_pieces(&data, copy_piece).await?;
+
+            Recheck { client, open, path, before: &attr }.against_file(&data, file, local).await?;
             Ok(attr)
         };
 

@@ -50,7 +50,7 @@ pub enum Cause {
     /// A file ended before the size that it had when it was opened.
     #[error("became shorter while it was read")]
     Shortened,
-    /// A file was rewritten during its upload.
+    /// A file was rewritten during its transfer.
     #[error("changed while it was read, so it is not copied")]
     Changed,
     /// A name would lead out of the local directory.

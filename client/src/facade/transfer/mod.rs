@@ -6,6 +6,7 @@ mod download;
 mod error;
 pub mod overlap;
 pub mod ranges;
+mod recheck;
 mod source;
 mod upload;
 
