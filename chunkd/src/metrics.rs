@@ -74,7 +74,7 @@ impl Source for Metrics {
         );
         scrape.counter(
             "chunkd_scrub_passes",
-            "Completed passes over all sealed chunks",
+            "Completed passes over all chunks",
             counters.scrub_passes.get(),
         );
         scrape.gauge(

@@ -1,4 +1,4 @@
-//! Background scrubber: continuously reads and verifies every sealed chunk at a limited rate, to find
+//! Background scrubber: continuously reads and verifies every chunk at a limited rate, to find
 //! corruption before a client does.
 //!
 //! It records corruption as a read does. The next report names the replica, and the leader re-replicates it.
@@ -87,7 +87,7 @@ impl Chunk {
         Ok(self.settled())
     }
 
-    /// Opens the file anew, because a descriptor that is kept outlives the file's deletion. Blocks.
+    /// Opens the file by its name, because a descriptor that is kept outlives the file's deletion. Blocks.
     ///
     /// # Errors
     /// ERROR_CORRUPT when it is gone or has fewer than `least` bytes; ERROR_NO_CHUNK; what the disk says.
@@ -135,6 +135,18 @@ impl Store {
             .await?
     }
 
+    /// Verifies all that a chunk has, whether or not it is sealed. A writer may keep one open for days.
+    async fn scrub_chunk(&self, id: ChunkId) -> FsResult<CommandOutcome> {
+        let chunk = self.existing(id)?;
+        let verify = move || {
+            chunk.checked_read(|| match chunk.phase() {
+                Phase::Absent | Phase::Sealed => chunk.verify(),
+                Phase::Open | Phase::Damaged { .. } => chunk.verify_committed(chunk.held().length, true),
+            })
+        };
+        self.0.env.blocking(move || Ok(verify())).await?
+    }
+
     /// Verifies all chunks, one after the other, so many bytes a second at most; 0: none.
     pub async fn scrub(&self, bytes_per_second: u64) {
         if bytes_per_second == 0 {
@@ -145,17 +157,18 @@ impl Store {
         let mut after = self.0.env.random();
         loop {
             let found = self.report();
-            let sealed: Vec<u64> = found.iter().filter(|one| one.sealed).map(|one| one.chunk).collect();
-            if sealed.is_empty() {
+            let chunks: Vec<u64> =
+                found.iter().filter(|one| one.sealed || one.length > 0).map(|one| one.chunk).collect();
+            if chunks.is_empty() {
                 tokio::time::sleep(SCRUB_PAUSE).await;
                 continue;
             }
 
-            let first = sealed.partition_point(|chunk| *chunk <= after % (sealed[sealed.len() - 1] + 1));
+            let first = chunks.partition_point(|chunk| *chunk <= after % (chunks[chunks.len() - 1] + 1));
             let counters = &self.0.counters;
-            for (done, chunk) in sealed[first..].iter().chain(&sealed[..first]).enumerate() {
-                counters.scrub_pending.store(sealed.len() - done, Ordering::Relaxed);
-                let bytes = match self.verify(ChunkId(*chunk)).await {
+            for (done, chunk) in chunks[first..].iter().chain(&chunks[..first]).enumerate() {
+                counters.scrub_pending.store(chunks.len() - done, Ordering::Relaxed);
+                let bytes = match self.scrub_chunk(ChunkId(*chunk)).await {
                     Ok(settled) => settled.length,
                     // Deleted since the round began.
                     Err(error) if error.code == ErrorCode::ErrorNoChunk => continue,
@@ -172,7 +185,7 @@ impl Store {
 
             counters.scrub_pending.store(0, Ordering::Relaxed);
             counters.scrub_passes.add(1);
-            tracing::info!(chunks = sealed.len(), "every sealed chunk has been verified");
+            tracing::info!(chunks = chunks.len(), "every chunk has been verified");
             after = 0;
             tokio::time::sleep(SCRUB_PAUSE).await;
         }

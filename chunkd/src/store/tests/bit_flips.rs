@@ -1,4 +1,4 @@
-//! Tests of bit flips on a real disk: corrupt data is never returned, and a scrub finds it in a sealed chunk.
+//! Tests of bit flips on a real disk: corrupt data is never returned, and a scrub finds it.
 
 use super::{entries, payload, record};
 use crate::store::format::FILE_HEADER;
@@ -156,4 +156,30 @@ async fn a_thousand_flipped_bits_are_never_returned_as_data() {
     println!("{damaged} damaged, {healed} healed or without a meaning, {shorter} shorter");
     // Most of what an open chunk has on the disk are zeroes written ahead.
     assert!(damaged > 500, "{damaged} damaged, {healed} healed, {shorter} shorter");
+}
+
+#[tokio::test]
+async fn the_scrubber_finds_damage_in_an_open_chunk() {
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let all = written(dir.path()).await;
+    let store = open(dir.path()).await;
+
+    let chunk = all.iter().find(|chunk| !chunk.sealed).expect("an open one");
+    let mut file = chunk.file.clone();
+    file[FILE_HEADER + 20_000] ^= 1;
+    std::fs::write(path(dir.path(), chunk.id), file).expect("written");
+
+    let first_pass = async {
+        while store.0.counters.scrub_passes.get() == 0 {
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        }
+    };
+    tokio::select! {
+        () = store.scrub(u64::MAX) => unreachable!("it does not end"),
+        () = first_pass => {}
+    }
+
+    let damaged: Vec<_> =
+        store.report().iter().filter(|found| found.damaged).map(|found| found.chunk).collect();
+    assert_eq!(damaged, [chunk.id.get()]);
 }
