@@ -11,7 +11,6 @@ import itertools
 import multiprocessing
 import os
 import random
-import re
 import signal
 import sqlite3
 import subprocess
@@ -321,17 +320,6 @@ def healthy():
     return up == len(CHUNKDS) and now["under_replicated"] == 0 and repair["waiting"] + repair["copying"] + repair["flawed"] == 0
 
 
-def deep_check():
-    """A new leader shows the chunk daemons as up before they have attached, and cannot check them until then."""
-    deadline = time.monotonic() + 60
-    while True:
-        found = CLUSTER.dfs("fsck", "--cluster-key-file", CLUSTER.key, "--deep", check=False, timeout=300)
-        is_early = re.match(r"dfs: \d+ replicas are on unavailable", found.stderr)
-        if not is_early or time.monotonic() > deadline:
-            return found
-        time.sleep(1)
-
-
 def faults_until(deadline, daemons):
     """First every kind once, in a random order, then at random; one at a time for masters, chunk daemons and the client each."""
     rng, fired, failed = random.Random(SEED), {}, []
@@ -404,7 +392,7 @@ def scenario(daemons, mounts):
     wrong = [f"{work.name}: {error}" for work in works if (error := work.said(400))]
     assert not wrong, f"not what was fsynced: {wrong}"
     say("everything that was fsynced is there")
-    found = deep_check()
+    found = CLUSTER.dfs("fsck", "--cluster-key-file", CLUSTER.key, "--deep", check=False, timeout=300)
     assert found.returncode == 0, f"fsck: {found.stdout}{found.stderr}"
     for number, process in enumerate(mounts):
         run("umount", MOUNTS[number])

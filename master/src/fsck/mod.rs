@@ -105,6 +105,8 @@ async fn check(
 
     figures.next_step("replicas");
     let manager = &namespace.chunks;
+    manager.nodes.await_arrivals().await;
+
     let mut faulty = Vec::new();
     let mut lost = Lost::default();
     let mut after = ChunkId(0);

@@ -2,12 +2,15 @@
 
 import os
 import signal
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from harness.basics import MIB, memory
 from harness.loopback import Cluster
 
 FILES = 30_000
+# The last one checks the replicas.
+STEPS = 10
 
 
 def test_a_check_takes_little_memory_and_can_be_interrupted(sandbox):
@@ -49,3 +52,20 @@ def test_a_check_takes_little_memory_and_can_be_interrupted(sandbox):
     cluster.wait_for("the scratch files are closed", has_ended)
     assert job()["errors"] == 0
     cluster.dfs("fsck")
+
+
+def test_a_new_leader_waits_for_the_chunk_daemons_before_it_checks_replicas(sandbox):
+    cluster = Cluster(sandbox, chunkds=1, settings={"replicas": 1}).up()
+    cluster.dfs("put", "-", "/file", input="data")
+    cluster.stop("chunkd-1", "master-1")
+    cluster.start("master-1")
+    cluster.wait_for("it leads", lambda: cluster.succeeds("jobs"))
+
+    def is_at_replicas():
+        return any(job["name"] == "fsck" and job["progress"]["step"] == STEPS for job in cluster.json("jobs"))
+
+    with ThreadPoolExecutor() as pool:
+        check = pool.submit(cluster.dfs, "fsck", "--deep")
+        cluster.wait_for("the check runs", lambda: check.done() or is_at_replicas())
+        cluster.start("chunkd-1")
+        assert "1 of 1 replicas checked" in check.result().stdout

@@ -234,6 +234,27 @@ impl Nodes {
         self.table().nodes.get(&node).is_some_and(|node| node.link.is_some())
     }
 
+    /// Waits for the daemons that this leader has not heard from yet, for as long as an order would.
+    pub async fn await_arrivals(&self) {
+        let mut links = self.links();
+        loop {
+            let now = self.clock.boot();
+            let time_left = |node: &Node| (node.seen + Duration::from_millis(NODE_DEAD_MS)).checked_sub(now);
+            let left = self
+                .table()
+                .nodes
+                .values()
+                .filter(|node| node.heartbeat.is_none())
+                .filter_map(time_left)
+                .max();
+
+            let Some(left) = left else { return };
+            if tokio::time::timeout(left, links.changed()).await.is_err() {
+                return;
+            }
+        }
+    }
+
     /// The attached daemons whose chunk report is complete, and that were heard from after `since`.
     pub fn confirmed_since(&self, since: Duration) -> BTreeSet<NodeId> {
         let is_confirmed = |node: &Node| node.link.is_some() && node.reported && node.seen > since;
