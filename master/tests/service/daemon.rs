@@ -26,6 +26,8 @@ pub struct Memory {
     pub sealed: BTreeMap<u64, u64>,
     /// Those that it reports as damaged when it starts.
     pub damaged: BTreeSet<u64>,
+    /// Its disk hangs when it starts.
+    pub hangs: bool,
     /// Chunks that no daemon has. A copy of any other chunk succeeds without reading a source.
     pub without_source: BTreeSet<u64>,
     /// Bytes of its capacity that other programs use.
@@ -116,8 +118,8 @@ fn report(memory: &Memory) -> Vec<ChunkFound> {
             epoch: 1,
             length: *length,
             sealed: memory.sealed.contains_key(chunk),
-            damaged: memory.damaged.contains(chunk),
-            away: false,
+            damaged: memory.damaged.contains(chunk) || memory.hangs,
+            away: memory.hangs,
         })
         .collect()
 }

@@ -127,3 +127,31 @@ async fn chunks_under_keep_deleted_are_re_replicated_and_moved_off_a_drained_dae
     assert!(counting.is_empty(), "it could not be removed: {counting:?}");
     master.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_disk_that_is_back_clears_the_fault_of_an_open_chunk() {
+    let dir = tempfile::tempdir().unwrap();
+    let master = start(dir.path()).await;
+    let address = master.address();
+    let mut client = client(address).await;
+    client.stay_alive();
+
+    let all = daemons(address, &[1, 2, 3]).await;
+    let id = written(&mut client).await.0.chunk;
+    // With its other holders away the chunk stays open, so no seal clears the fault.
+    drop(all);
+    eventually("they are away", || async {
+        status(address).await.nodes.iter().all(|node| node.state != "up")
+    })
+    .await;
+
+    let faults = || async { status(address).await.nodes.iter().map(|node| node.flawed).sum::<u64>() };
+    let memory = |hangs| Memory { lengths: [(id, 100)].into(), hangs, ..Memory::default() };
+    let hung = daemon::start(address, 3, memory(true)).await;
+    eventually("the replica has a fault", || async { faults().await == 1 }).await;
+    drop(hung);
+
+    let _returned = daemon::start(address, 3, memory(false)).await;
+    eventually("the fault is cleared", || async { faults().await == 0 }).await;
+    master.shutdown().await;
+}
