@@ -305,7 +305,7 @@ impl v1::TreeChange {
             write_path: false,
             idempotent: false,
             execution: Execution {
-                cost: cost(self.settings_from.is_some() || matches!(op, Some(Op::TakePlace(_)))),
+                cost: cost(self.restores_settings() || matches!(op, Some(Op::TakePlace(_)))),
                 full_disk: if deletes { FullDisk::Allowed } else { FullDisk::Refused },
                 feature: Some(if self.mirror.is_some() {
                     Feature { level: FeatureLevel::V7, name: crate::mirror::FEATURE }
@@ -313,6 +313,8 @@ impl v1::TreeChange {
                     AUDIT
                 } else if matches!(op, Some(Op::TakePlace(_))) {
                     Feature { level: FeatureLevel::V8, name: "restoring the directory of an identity" }
+                } else if self.settings_of != 0 {
+                    Feature { level: FeatureLevel::V8, name: "restoring settings from a snapshot" }
                 } else if self.settings_from.is_some() {
                     Feature { level: FeatureLevel::V7, name: "restoring a directory's settings" }
                 } else if self.allowance.is_some() {

@@ -116,7 +116,17 @@ impl tree_change::Op {
             allowance: None,
             settings_from: None,
             mirror: None,
+            force: false,
+            settings_of: 0,
         })
+    }
+}
+
+impl v1::TreeChange {
+    /// Whether its empty quota stands for the settings of a removed directory.
+    #[must_use]
+    pub const fn restores_settings(&self) -> bool {
+        self.settings_from.is_some() || self.settings_of != 0
     }
 }
 

@@ -28,6 +28,7 @@ pub(super) enum Shortcoming {
     Xattrs,
     Mode,
     Flags,
+    Settings,
 }
 
 impl From<Shortcoming> for FsError {
@@ -38,6 +39,7 @@ impl From<Shortcoming> for FsError {
             Shortcoming::Xattrs => "xattrs or ACLs",
             Shortcoming::Mode => "mode",
             Shortcoming::Flags => "inode flags",
+            Shortcoming::Settings => "quotas and other settings",
         };
         Self::new(ErrorCode::ErrorNotPermitted, format!("it is restored without its {name}"))
     }

@@ -1,8 +1,9 @@
 //! Finds what the restore of a snapshot would remove or replace, before it changes anything.
 
+use super::exposure::Guards;
 use super::forecast::Forecast;
 use super::originals::Originals;
-use super::snapshot::{Comparison, Pair};
+use super::plan::{Comparison, Pair};
 use super::{History, NewFiles, RestoreOptions, Target, is_dir};
 use dfs_proto::v1::{Attr, ErrorCode};
 use dfs_proto::{FsResult, InodeNo};
@@ -27,8 +28,10 @@ impl History<'_> {
         let mut directories = Vec::new();
         self.count_pair(top, options, originals, &mut forecast, &mut directories).await?;
 
-        while let Some((source, live, path)) = directories.pop() {
-            let compared = unless_closed(self.compare(&source, &live, &path, options.new_files).await)?;
+        while let Some((source, live, path, above)) = directories.pop() {
+            let guards = above.with(self.permissions(&live).await?);
+            let compared =
+                unless_closed(self.compare(&source, &live, &path, &guards, options.new_files).await)?;
             let Some(Comparison { pairs, surplus }) = compared else { continue };
 
             for pair in &pairs {
@@ -52,12 +55,12 @@ impl History<'_> {
         options: RestoreOptions,
         originals: &Originals,
         forecast: &mut Forecast,
-        directories: &mut Vec<(Attr, Attr, Vec<u8>)>,
+        directories: &mut Vec<(Attr, Attr, Vec<u8>, Guards)>,
     ) -> FsResult<()> {
         let Some(live) = pair.live else { return Ok(()) };
         let is_displaced = match (is_dir(&pair.source), is_dir(&live)) {
             (true, true) => {
-                directories.push((pair.source, live, pair.target.path.clone()));
+                directories.push((pair.source, live, pair.target.path.clone(), pair.guards.clone()));
                 false
             }
             (true, false) => true,

@@ -6,6 +6,7 @@
 use dfs_proto::posix::acl::{Acl, Tag, Verdict};
 use dfs_proto::v1::{Attr, ClosedAncestor, Cred};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 pub(super) const READ: u32 = 4;
 pub(super) const WRITE: u32 = 2;
@@ -84,6 +85,48 @@ impl Permissions {
 
         let choices = [self.mode, common, group_as_others, common & !GROUP_BITS, common & !OTHER_BITS];
         choices.into_iter().find(|mode| !self.with_mode(*mode).exceed(&limit, rights)).unwrap_or(private)
+    }
+
+    /// Their mode, without the classes that let a user in who passes `guards`, and not `former`. Their owner is
+    /// not judged.
+    pub fn mode_behind(&self, guards: &Guards, former: &Guards, rights: &[u32]) -> u32 {
+        if former.0.iter().all(|dir| guards.0.contains(dir)) {
+            return self.mode;
+        }
+
+        let mut kept_out = typical_users(guards.0.iter().chain(former.0.iter()).chain([self]));
+        kept_out.retain(|user| user.uid != self.uid && guards.admit(user) && !former.admit(user));
+
+        let is_closed = |mode: &u32| {
+            let changed = self.with_mode(*mode);
+            !kept_out.iter().any(|user| rights.iter().any(|right| changed.grants(user, *right)))
+        };
+        let choices = [self.mode, self.mode & !OTHER_BITS, self.mode & !GROUP_BITS];
+        choices.into_iter().find(is_closed).unwrap_or(self.mode & !(GROUP_BITS | OTHER_BITS))
+    }
+}
+
+/// The directories above a name that keep some user out.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Guards(Arc<[Permissions]>);
+
+impl Guards {
+    /// They admit only root.
+    pub fn closed() -> Self {
+        Self::default().with(Permissions { uid: 0, gid: 0, mode: 0o700, acl: None })
+    }
+
+    /// The same with one more directory.
+    pub fn with(&self, dir: Permissions) -> Self {
+        let search_by_all = SEARCH << 3 | SEARCH;
+        if dir.acl.is_none() && dir.mode & search_by_all == search_by_all {
+            return self.clone();
+        }
+        Self(self.0.iter().cloned().chain([dir]).collect())
+    }
+
+    fn admit(&self, user: &Cred) -> bool {
+        self.0.iter().all(|dir| dir.grants(user, SEARCH))
     }
 }
 
@@ -167,6 +210,18 @@ mod tests {
         assert_eq!(plain(1, 2, 0o775).mode_within(&plain(1, 1, 0o750), ALL), 0o700);
         assert_eq!(plain(1, 1, 0o664).mode_within(&plain(2, 2, 0o644), &[READ]), 0o664);
         assert_eq!(plain(1, 2, 0o775).mode_within(&plain(1, 1, 0o775), ALL), 0o755);
+    }
+
+    #[test]
+    fn a_mode_keeps_out_whom_a_directory_has_kept_out() {
+        let open = Guards::default().with(plain(0, 0, 0o755));
+        let team = open.with(plain(1, 5, 0o750));
+        let private = open.with(plain(1, 1, 0o700));
+        let mode = |gid, guards, former| plain(1, gid, 0o664).mode_behind(guards, former, &[READ, WRITE]);
+
+        assert_eq!([mode(5, &open, &team), mode(6, &open, &team)], [0o660, 0o600]);
+        assert_eq!([mode(5, &team, &private), mode(5, &private, &team)], [0o604, 0o664]);
+        assert_eq!(mode(5, &open, &open), 0o664);
     }
 
     #[test]

@@ -12,7 +12,7 @@ use dfs_proto::{FsError, FsResult, InodeNo};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// The code of the error with which a restore refuses to destroy data, unless it is forced.
+/// The code of the error with which a restore or a quota refuses to destroy data, unless it is forced.
 pub const NEEDS_FORCE: ErrorCode = ErrorCode::ErrorConflict;
 
 /// What an action would destroy for good.

@@ -14,6 +14,7 @@ mod forecast;
 mod identity_roots;
 mod model;
 mod originals;
+mod plan;
 mod snapshot;
 mod trash;
 mod version;

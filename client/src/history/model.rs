@@ -1,7 +1,7 @@
 //! The attributes that a restore gives an inode: those of its source, unless they open what is closed now.
 //! No I/O.
 
-use super::exposure::{Permissions, READ, SEARCH, WRITE};
+use super::exposure::{Guards, Permissions, READ, SEARCH, WRITE};
 use super::is_dir;
 use bytes::Bytes;
 use dfs_proto::posix::acl;
@@ -91,6 +91,21 @@ impl Model {
         closed.chmod(closed.permissions().mode_within(&live.permissions(), rights));
         if relation != Relation::SameContent {
             closed.chmod(closed.permissions().mode_within(&self.permissions(), rights));
+        }
+        closed
+    }
+
+    /// What to restore behind `guards`, so that it admits no user who can get to none of `places`.
+    pub fn kept_behind(&self, guards: &Guards, places: &[Guards]) -> Self {
+        let permissions = self.permissions();
+        let modes = places.iter().map(|place| permissions.mode_behind(guards, place, rights_on(&self.attr)));
+
+        let mut closed = self.clone();
+        if let Some(mode) = modes.reduce(|one, other| one | other)
+            && mode != self.attr.mode
+            && self.attr.kind() != Kind::Symlink
+        {
+            closed.chmod(mode);
         }
         closed
     }

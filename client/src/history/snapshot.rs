@@ -2,45 +2,25 @@
 //!
 //! 1. Unless it is forced, it finds what it would remove or replace, and refuses if the trash cannot keep that.
 //! 2. It restores the names, top-down. What was closed since the snapshot stays closed.
-//! 3. It gives the directories their attributes, bottom-up.
+//! 3. It gives the directories their attributes, bottom-up, and those that were removed their settings.
 //! 4. It sets the inode flags, which would have blocked the other steps.
 
-use super::clone::Shortcoming;
-use super::diff::{attrs_differ, is_same_inode};
-use super::exposure::SEARCH;
+use super::clone::{Shortcoming, if_permitted};
+use super::diff::is_same_inode;
+use super::exposure::{Guards, SEARCH};
 use super::identity_roots::{IdentityRoots, Origin};
-use super::model::{Model, Relation};
+use super::model::Model;
 use super::originals::Originals;
+use super::plan::{Comparison, Pair};
 use super::{History, NewFiles, PARALLEL, RestoreOptions, Restored, Target, is_dir};
 use bytes::Bytes;
-use dfs_proto::tree::{S3_ARCHIVE, S3_SETTINGS};
-use dfs_proto::v1::{Attr, ErrorCode};
+use dfs_proto::tree::S3_SETTINGS;
+use dfs_proto::v1::tree_query::Topic;
+use dfs_proto::v1::{Attr, ErrorCode, TreeQuery};
 use dfs_proto::{FsError, FsResult, InodeNo};
 use futures::StreamExt;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-
-/// One name: what the snapshot has there, and what is there now.
-pub(super) struct Pair {
-    pub target: Target,
-    pub source: Attr,
-    pub live: Option<Attr>,
-}
-
-/// The names of a directory in the snapshot, and the live ones that the restore removes.
-pub(super) struct Comparison {
-    pub pairs: Vec<Pair>,
-    pub surplus: Vec<(Target, Attr)>,
-}
-
-/// What a restore makes of a file.
-pub(super) struct Plan {
-    model: Model,
-    /// The model has narrower permissions than the snapshot.
-    is_narrowed: bool,
-    /// The live file equals the model.
-    pub is_current: bool,
-}
 
 /// A live directory that gets its attributes at the end.
 struct Directory {
@@ -107,11 +87,12 @@ impl History<'_> {
             originals: Arc::new(Originals::new(self, &source, options).await?),
         };
 
-        let mut top = Pair { target, source, live };
+        let guards = restore.originals.guards_in(self, target.dir).await?;
+        let mut top = Pair { target, source, live, guards };
         for (name, source) in path {
-            let dir = restore.pass(&top).await?;
+            let (dir, guards) = restore.pass(&top).await?;
             let target = Target::below(InodeNo(dir.ino), &top.target.path, name.clone());
-            top = Pair { live: self.find(&target).await?, target, source: *source };
+            top = Pair { live: self.find(&target).await?, target, source: *source, guards };
         }
 
         if !options.force {
@@ -126,120 +107,6 @@ impl History<'_> {
 
         restore.finish().await?;
         self.client.sync().await.map(|()| restore.outcome)
-    }
-
-    /// The attributes to restore, and whether they are narrower than the snapshot's.
-    async fn choose_model(
-        self,
-        pair: &Pair,
-        options: RestoreOptions,
-        originals: &Originals,
-    ) -> FsResult<(Model, bool)> {
-        let source = &pair.source;
-        let wanted = self.model(source).await?;
-        if options.reopen {
-            return Ok((wanted, false));
-        }
-
-        let mut model = wanted.clone();
-        // A confined session's root has a number of its own.
-        let is_in_place = |live: Attr| is_same_inode(source, &live) || InodeNo(live.ino) == InodeNo::ROOT;
-        if !pair.live.is_some_and(is_in_place)
-            && let Some(moved) = originals.find(self, source).await?
-            && model.opens(&moved)
-        {
-            model = model.kept_closed(&moved, Relation::Other);
-        }
-
-        if let Some(live) = &pair.live {
-            let present = self.access_model(live).await?;
-            if model.opens(&present) {
-                model = model.kept_closed(&present, self.relation(&wanted, live).await?);
-            }
-        }
-
-        let is_narrowed = model != wanted;
-        Ok((model, is_narrowed))
-    }
-
-    /// Fails for a directory that neither its former nor its present owner may get with the other's files.
-    async fn relation(self, wanted: &Model, live: &Attr) -> FsResult<Relation> {
-        let source = &wanted.attr;
-        let is_same = is_same_inode(source, live);
-        // An earlier restore has made another inode with the same content.
-        let may_be_equal = !is_dir(source) && source.size == live.size && (is_same || source.uid == live.uid);
-        if may_be_equal && matches!(self.data_differs(source, live).await, Ok(false)) {
-            return Ok(Relation::SameContent);
-        }
-
-        if is_same && (live.uid == self.cred.uid || wanted.was_open_to(live.uid)) {
-            return Ok(Relation::Successor);
-        }
-        if is_same && is_dir(source) {
-            let text = "its present owner could not read it in the snapshot: \
-                        restore to another path, or give it back to its former owner";
-            return Err(FsError::new(ErrorCode::ErrorExists, text));
-        }
-        Ok(Relation::Other)
-    }
-
-    /// None: it is as in the snapshot.
-    pub(super) async fn plan(
-        self,
-        pair: &Pair,
-        options: RestoreOptions,
-        originals: &Originals,
-    ) -> FsResult<Option<Plan>> {
-        let source = &pair.source;
-        let comparable = pair.live.filter(|live| source.nlink > 1 || live.nlink == 1);
-        if let Some(live) = &comparable
-            && matches!(self.differs(source, live).await, Ok(false))
-        {
-            return Ok(None);
-        }
-
-        let (model, is_narrowed) = self.choose_model(pair, options, originals).await?;
-        let mut is_current = false;
-        if let Some(live) = &comparable
-            && is_narrowed
-            && !attrs_differ(&model.attr, live)
-        {
-            is_current = self.xattrs(live).await.is_ok_and(|xattrs| xattrs == model.xattrs)
-                && matches!(self.data_differs(source, live).await, Ok(false));
-        }
-        Ok(Some(Plan { model, is_narrowed, is_current }))
-    }
-
-    pub(super) async fn compare(
-        self,
-        source: &Attr,
-        dir: &Attr,
-        path: &[u8],
-        new_files: NewFiles,
-    ) -> FsResult<Comparison> {
-        let mut wanted = self.entries(source).await?;
-        let mut present = self.entries(dir).await?;
-        let below = |name| Target::below(InodeNo(dir.ino), path, name);
-
-        // A bucket keeps its settings, such as a block of public access, and the versions that it has gained.
-        if present.remove(S3_SETTINGS).is_some() {
-            wanted.remove(S3_SETTINGS);
-        }
-        let is_in_archive = path.split(|byte| *byte == b'/').any(|name| name == S3_ARCHIVE);
-
-        let mut pairs = Vec::new();
-        for (name, source) in wanted {
-            pairs.push(Pair { live: present.remove(&name), target: below(name), source });
-        }
-
-        present.remove(S3_ARCHIVE);
-        if new_files == NewFiles::Keep || is_in_archive {
-            present.clear();
-        }
-        Ok(Comparison {
-            pairs,
-            surplus: present.into_iter().map(|(name, attr)| (below(name), attr)).collect(),
-        })
     }
 
     async fn restore_file(
@@ -265,22 +132,44 @@ impl History<'_> {
         pair: &Pair,
         ino: InodeNo,
         options: RestoreOptions,
+        originals: &Originals,
     ) -> FsResult<RestoredFile> {
         let mut file = RestoredFile { ino, is_changed: false, is_narrowed: false, shortcoming: None };
         if pair.live.is_some_and(|live| live.ino == ino.get()) {
             return Ok(file);
         }
 
-        // The file that has this name now may be more closed than the one that had the first.
+        // The file that has this name now may be more closed than the one that had the first, and this name's
+        // directory more open.
         let restored = self.client.getattr(ino).await?;
-        let further = Pair { target: pair.target.clone(), source: restored, live: pair.live };
-        if let (model, true) = self.choose_model(&further, options, &Originals::default()).await? {
-            file.shortcoming = self.apply(&model, &restored).await?;
+        let further = Pair {
+            target: pair.target.clone(),
+            source: restored,
+            live: pair.live,
+            guards: pair.guards.clone(),
+        };
+        let (model, is_narrowed) = self.choose_model(&further, options, &Originals::default()).await?;
+        let closed = model.kept_behind(&pair.guards, &originals.places(self, &pair.source).await?);
+        if is_narrowed || closed != model {
+            file.shortcoming = self.apply(&closed, &restored).await?;
             file.is_narrowed = true;
         }
 
         self.link_to(ino, &pair.target, pair.live.is_some()).await?;
         Ok(RestoredFile { is_changed: true, ..file })
+    }
+
+    /// Gives a directory the quotas and other settings that its original had when it was removed.
+    async fn restore_settings(self, dir: &Directory) -> FsResult<Option<Shortcoming>> {
+        let source = dir.model.attr.ino;
+        let query = TreeQuery { ino: InodeNo::ROOT.get(), source, ..TreeQuery::default() };
+        if !self.ask(Topic::KeptSettings, query).await?.unwrap_or_default().has_settings {
+            return Ok(None);
+        }
+
+        let copied = self.client.copy_settings(self.cred, InodeNo(source), InodeNo(dir.live.ino)).await;
+        let is_lacking = !if_permitted(copied)? && dir.is_created;
+        Ok(is_lacking.then_some(Shortcoming::Settings))
     }
 }
 
@@ -292,23 +181,25 @@ struct RestoredFile {
 }
 
 impl Restore<'_> {
-    /// Goes through a directory above the restored path. One that exists stays as it is.
-    async fn pass(&mut self, pair: &Pair) -> FsResult<Attr> {
+    /// Goes through a directory above the restored path. One that exists stays as it is. Returns it, and the guards
+    /// of its names.
+    async fn pass(&mut self, pair: &Pair) -> FsResult<(Attr, Guards)> {
         let history = self.history;
-        let Pair { target, source, live } = pair;
+        let Pair { target, source, live, guards } = pair;
         let Some(live) = live else { return self.open_directory(pair).await };
         if !is_dir(live) {
             return Err(ErrorCode::ErrorNotDir.into());
         }
+
+        let present = history.permissions(live).await?;
+        let passed = (*live, guards.with(present.clone()));
         if is_same_inode(source, live) {
-            return Ok(*live);
+            return Ok(passed);
         }
 
         history.check_owner(source, live)?;
         let former = history.permissions(source).await?;
-        if !self.options.reopen
-            && history.permissions(live).await?.mode_within(&former, &[SEARCH]) != live.mode
-        {
+        if !self.options.reopen && present.mode_within(&former, &[SEARCH]) != live.mode {
             let text = "a directory that more users can enter has taken its name: \
                         close or rename that, or restore to another path";
             return Err(
@@ -317,7 +208,7 @@ impl Restore<'_> {
         }
 
         self.pass_on_identities(pair, live, Origin::Found).await?;
-        Ok(*live)
+        Ok(passed)
     }
 
     async fn pass_on_identities(&mut self, pair: &Pair, live: &Attr, origin: Origin) -> FsResult<()> {
@@ -327,11 +218,12 @@ impl Restore<'_> {
         self.roots.pass_on(&pair.source, live, origin, &pair.target.path, &mut self.outcome).await
     }
 
-    /// Makes a directory ready for its entries, and creates it if it is missing.
-    async fn open_directory(&mut self, pair: &Pair) -> FsResult<Attr> {
+    /// Makes a directory ready for its entries, and creates it if it is missing. Returns as [`Self::pass`].
+    async fn open_directory(&mut self, pair: &Pair) -> FsResult<(Attr, Guards)> {
         let history = self.history;
-        let Pair { target, source, live } = pair;
+        let Pair { target, source, live, guards } = pair;
         let (model, is_narrowed) = history.choose_model(pair, self.options, &self.originals).await?;
+        let inside = guards.with(model.permissions());
 
         let dir = if let Some(live) = live {
             history.check_owner(source, live)?;
@@ -352,37 +244,38 @@ impl Restore<'_> {
             self.directories.push(Directory { path, model, live: dir, is_created: live.is_none() });
         }
         self.outcome.kept_closed += u64::from(is_narrowed);
-        Ok(dir)
+        Ok((dir, inside))
     }
 
     /// Restores one name, and queues what is below it.
     async fn restore(&mut self, pair: &Pair, pending: &mut Vec<Pair>) -> FsResult<()> {
         let history = self.history;
-        let Pair { target, source, .. } = pair;
+        let Pair { target, source, guards, .. } = pair;
         let mut live = pair.live;
         if let Some(other_kind) = live.take_if(|live| is_dir(live) != is_dir(source)) {
             if self.options.new_files == NewFiles::Keep && is_dir(&other_kind) {
                 return Err(ErrorCode::ErrorIsDir.into());
             }
-            self.remove(target.clone(), other_kind).await?;
+            self.remove(target.clone(), other_kind, guards).await?;
         }
-        let pair = &Pair { target: target.clone(), source: *source, live };
+        let pair = &Pair { target: target.clone(), source: *source, live, guards: guards.clone() };
 
         // A block of public access has taken grants from the bucket, and its settings depend on its owner.
         if let Some(bucket) = live.filter(|live| is_dir(live) && is_same_inode(source, live))
             && history.client.lookup(history.cred, InodeNo(bucket.ino), S3_SETTINGS).await.is_ok()
         {
-            return self.restore_entries(source, &bucket, &target.path, pending).await;
+            let inside = guards.with(history.permissions(&bucket).await?);
+            return self.restore_entries(source, &bucket, &target.path, &inside, pending).await;
         }
 
         if is_dir(source) {
-            let dir = self.open_directory(pair).await?;
+            let (dir, inside) = self.open_directory(pair).await?;
             self.outcome.restored += u64::from(live.is_none());
-            return self.restore_entries(source, &dir, &target.path, pending).await;
+            return self.restore_entries(source, &dir, &target.path, &inside, pending).await;
         }
 
         let file = match self.links.get(&source.ino) {
-            Some(ino) => history.restore_link(pair, *ino, self.options).await?,
+            Some(ino) => history.restore_link(pair, *ino, self.options, &self.originals).await?,
             None => history.restore_file(pair, self.options, &self.originals).await?,
         };
         self.links.insert(source.ino, file.ino);
@@ -413,10 +306,12 @@ impl Restore<'_> {
         source: &Attr,
         dir: &Attr,
         path: &[u8],
+        guards: &Guards,
         pending: &mut Vec<Pair>,
     ) -> FsResult<()> {
         let Self { history, options, .. } = *self;
-        let Comparison { pairs, surplus } = history.compare(source, dir, path, options.new_files).await?;
+        let Comparison { pairs, surplus } =
+            history.compare(source, dir, path, guards, options.new_files).await?;
 
         let needs_order = |pair: &Pair| {
             is_dir(&pair.source) || pair.source.nlink > 1 || pair.live.as_ref().is_some_and(is_dir)
@@ -425,7 +320,7 @@ impl Restore<'_> {
         // What is replaced may be the renamed original of a file that is restored later.
         if options.force {
             for live in pairs.iter().filter_map(|pair| pair.live).filter(|live| !is_dir(live)) {
-                Arc::make_mut(&mut self.originals).remember(history, &live).await?;
+                Arc::make_mut(&mut self.originals).remember(history, &live, guards).await?;
             }
         }
 
@@ -433,7 +328,7 @@ impl Restore<'_> {
         pending.extend(ordered);
 
         for (target, attr) in surplus {
-            let removed = self.remove(target.clone(), attr).await;
+            let removed = self.remove(target.clone(), attr, guards).await;
             self.outcome.record(&target.path, removed)?;
         }
 
@@ -449,18 +344,23 @@ impl Restore<'_> {
         Ok(())
     }
 
-    async fn remove(&mut self, target: Target, attr: Attr) -> FsResult<()> {
+    async fn remove(&mut self, target: Target, attr: Attr, guards: &Guards) -> FsResult<()> {
         let History { client, cred } = self.history;
-        let mut pending = vec![(target, attr)];
+        let mut pending = vec![(target, attr, guards.clone())];
         let mut directories = Vec::new();
-        while let Some((target, attr)) = pending.pop() {
+        while let Some((target, attr, guards)) = pending.pop() {
             if self.options.force {
-                Arc::make_mut(&mut self.originals).remember(self.history, &attr).await?;
+                Arc::make_mut(&mut self.originals).remember(self.history, &attr, &guards).await?;
             }
 
             if is_dir(&attr) {
+                let inside = guards.with(self.history.permissions(&attr).await?);
                 for (name, entry) in self.history.entries(&attr).await? {
-                    pending.push((Target::below(InodeNo(attr.ino), &target.path, name), entry));
+                    pending.push((
+                        Target::below(InodeNo(attr.ino), &target.path, name),
+                        entry,
+                        inside.clone(),
+                    ));
                 }
                 directories.push(target);
             } else {
@@ -501,6 +401,14 @@ impl Restore<'_> {
             let applied = history.apply(&dir.model, &dir.live).await;
             let shortcoming = outcome.record(&dir.path, applied)?;
             outcome.note(&dir.path, shortcoming.flatten());
+        }
+
+        // After the files, so that a tree that was over its quota returns whole.
+        for dir in &self.directories {
+            if !self.options.is_copy && !is_same_inode(&dir.model.attr, &dir.live) {
+                let shortcoming = outcome.record(&dir.path, history.restore_settings(dir).await)?;
+                outcome.note(&dir.path, shortcoming.flatten());
+            }
         }
 
         for (path, source, ino) in &self.flagged {

@@ -47,8 +47,8 @@
 //! 23   id                                      SnapshotRow, of a snapshot or a version
 //! 24   root, id                                nothing: the snapshots taken of an inode
 //! 25   owner, hash(name) or number, name       DentryRow: an entry of `.snapshots`, or a file's version
-//! 26   key of table 02, 03, 04, 07, 1c; 00, id HistoryRow: what the snapshots up to `id` see in place of
-//!                                              that row
+//! 26   key of table 02, 03, 04, 07, 1c or 61; HistoryRow: what the snapshots up to `id` see in place of
+//!      00, id                                  that row
 //! 27   id, that key                            nothing: the history rows by snapshot
 //! 28   id                                      the last key that was released: the snapshot is deleted
 //! 29   retention in seconds, number            TrashRow
@@ -77,6 +77,7 @@
 //! 4b   directory, name; or file                HandoverRow: versions that wait for their next file
 //! 4c   seconds since 1970, the key of 4b       nothing: the handovers by age
 //! 60   moved directory, directory              the key of its last entry that is adopted, from level 8
+//! 61   removed directory, account              KeptSettings, from level 8: only as history rows
 //! ```
 
 use dfs_proto::{ByteOffset, ChunkId, FeatureLevel, InodeNo, NodeId, SessionId};
@@ -148,6 +149,7 @@ pub mod tag {
     pub const HANDOVER: u8 = 0x4b;
     pub const HANDOVER_BY_AGE: u8 = 0x4c;
     pub const ADOPTION: u8 = 0x60;
+    pub const KEPT_SETTINGS: u8 = 0x61;
 }
 
 /// A half-open range of keys: the first is included, the second is not.

@@ -27,7 +27,7 @@ impl mutation::Op {
             Self::Unlink(op) if op.directory => "rmdir",
             Self::SetAttr(op) if op.size.is_some() => "truncate",
             Self::Commit(op) if op.slices.is_empty() && op.set.is_some() => "setattr",
-            Self::Tree(change) if change.settings_from.is_some() => "restore_settings",
+            Self::Tree(change) if change.restores_settings() => "restore_settings",
             Self::Tree(_) if self.is_mirror_progress() => "save_mirror",
             Self::Tree(_) if matches!(self.mirror_op(), Some(mirror_change::Op::Save(_))) => "promote_mirror",
             Self::Tree(_) if matches!(self.mirror_op(), Some(mirror_change::Op::Claim(_))) => "claim_mirror",

@@ -161,6 +161,56 @@ def test_a_restored_home_takes_further_restores(cluster, top):
     assert listing(cluster, ann) == ["first", "second", "third"]
 
 
+@pytest.mark.parametrize("rule", [[], ["--user", "1000:1000"]])
+def test_the_user_of_a_restored_home_has_its_earlier_versions_and_trash(cluster, top, rule):
+    top.shell("mkdir -m 700 ann bob; touch ann/notes ann/wanted ann/junk bob/other; chown -R 1000:1000 *")
+    cluster.dfs("set", "--versions", 5, top("ann"))
+    top.shell("echo first >ann/notes; echo second >ann/notes; rm ann/wanted ann/junk bob/other")
+    ann = top.identity("ann", "ann", *rule)
+    versions = cluster.json(*ann, "versions", "ls", "/notes")
+    assert len(versions) > 1
+
+    for _ in range(2):
+        cluster.dfs("rm", "-r", top("ann"))
+        cluster.dfs("trash", "restore", top("ann"))
+
+    assert len(cluster.json(*ann, "versions", "ls", "/notes")) == len(versions)
+    assert {entry["path"] for entry in cluster.json(*ann, "trash", "ls")} == {"/wanted", "/junk"}
+
+    first = next(version["number"] for version in versions if version["size"] == len("first\n"))
+    cluster.dfs(*ann, "versions", "restore", "/notes", first)
+    assert (top.local / "ann/notes").read_text() == "first\n"
+    cluster.dfs(*ann, "trash", "restore", "/wanted")
+    assert listing(cluster, ann) == ["notes", "wanted"]
+
+    cluster.dfs(*ann, "trash", "empty")
+    assert cluster.json("trash", "ls", top("ann")) == []
+
+
+def test_a_file_that_has_moved_out_of_a_tenants_reach_returns_private(cluster, top):
+    top.shell("mkdir tenant; mkdir -m 700 private; touch tenant/file")
+    tenant = top.identity("tenant", "tenant")
+    cluster.dfs(*tenant, "snapshot", "create", "/", "before")
+    top.shell("mv tenant/file private")
+
+    cluster.dfs(*tenant, "snapshot", "restore", "/", "before")
+    assert (top.local / "tenant/file").stat().st_mode & 0o777 == 0o600
+
+
+def test_an_allowance_that_a_tenant_restores_does_not_replace_its_own(cluster, top):
+    top.shell("mkdir -p tenant/inner")
+    for path in ("tenant", "tenant/inner"):
+        cluster.dfs("quota", "set", top(path), "--bytes", "1GiB")
+    tenant = top.identity("tenant", "tenant")
+    cluster.dfs(*tenant, "snapshot", "create", "/", "before")
+    top.shell("rmdir tenant/inner")
+
+    cluster.dfs(*tenant, "snapshot", "restore", "/", "before")
+    top.shell("touch tenant/inner/file; rm tenant/inner/file")
+    [inner] = cluster.json("quota", "ls", top("tenant/inner"))
+    assert (inner["quota_bytes"], inner["history_rows"]) == (1 << 30, 0)
+
+
 def test_a_directory_is_refused_once_for_all_its_files(cluster, top):
     top.shell("mkdir ann; touch ann/1 ann/2 ann/3")
     top.identity("ann", "ann")

@@ -93,6 +93,76 @@ def test_what_was_closed_and_renamed_stays_closed(cluster, top, then, options):
     assert [mode_of(top / name) for name in ("dir", "file", "dir/old")] == [0o700, 0o600, 0o644]
 
 
+@pytest.mark.parametrize("options", [[], ["--keep-new"], ["--force"]])
+@pytest.mark.parametrize("private", ["work/private", "private"])
+def test_what_has_moved_into_a_private_directory_stays_closed(cluster, top, private, options):
+    if "--force" in options:
+        cluster.dfs("set", "--trash", "off", f"/{top.name}")
+    shell(top, "mkdir -p work/dir; cd work; echo old | tee file public dir/old")
+    cluster.dfs("snapshot", "create", f"/{top.name}/work", "before")
+    shell(top, f"mkdir -p {private}/sub; mv work/file work/dir {private}/sub; mv work/public .")
+    shell(top, f"chmod 700 {private}")
+
+    restore = ["snapshot", "restore", f"/{top.name}/work", "before", *options]
+    assert "stay closed (2)" in cluster.dfs(*restore).stderr
+    modes = [mode_of(top / "work" / name) for name in ("dir", "file", "dir/old", "public")]
+    assert modes == [0o700, 0o600, 0o644, 0o644]
+    assert cluster.json(*restore)["restored"] == 0
+
+    cluster.dfs(*restore, "--reopen")
+    assert others_read(top / "work/file")
+
+
+def test_a_move_between_private_directories_changes_no_mode(cluster, top):
+    shell(top, "mkdir -m 700 first second; echo old >first/file")
+    cluster.dfs("snapshot", "create", f"/{top.name}/first", "before")
+    shell(top, "mv first/file second")
+
+    assert not cluster.dfs("snapshot", "restore", f"/{top.name}/first", "before").stderr
+    assert mode_of(top / "first/file") == 0o644
+
+
+@pytest.mark.parametrize("removal", ["rm -r project", "mv project renamed"])
+def test_a_removed_directory_gets_its_settings_back_from_a_snapshot(cluster, top, removal):
+    def settings():
+        return cluster.json("quota", "ls", f"/{top.name}")
+
+    project = f"/{top.name}/project"
+    shell(top, "mkdir project; echo old >project/file")
+    cluster.dfs("set", "--trash", "off", f"/{top.name}")
+    cluster.dfs("quota", "set", project, "--bytes", "1GiB", "--history", "3GiB")
+    cluster.dfs("quota", "set", project, "--user", 7, "--files", 9)
+    for name in ("before", "later"):
+        cluster.dfs("snapshot", "create", f"/{top.name}", name)
+    before = settings()
+    shell(top, f"{removal}; sync .")
+    cluster.dfs("snapshot", "rm", f"/{top.name}", "later")
+
+    for _ in range(2):
+        cluster.dfs("snapshot", "restore", f"/{top.name}", "before", "--force")
+        assert settings() == before
+        shell(top, "rm -r project; sync .")
+
+    cluster.dfs("snapshot", "restore", f"/{top.name}", "before", "project", "--to", f"/{top.name}/copy")
+    assert settings() == []
+
+
+def test_a_schedule_returns_from_a_snapshot(cluster, top):
+    project = f"/{top.name}/project"
+    shell(top, "mkdir project")
+    cluster.dfs("snapshot", "create", f"/{top.name}", "before")
+    cluster.dfs("snapshot", "schedule", project, "--weekly", 4)
+
+    def is_removed():
+        for snapshot in (top / "project/.snapshots").glob("*"):
+            cluster.dfs("snapshot", "rm", project, snapshot.name)
+        return cluster.succeeds("rm", "-r", project)
+
+    cluster.wait_for("it is removed before the schedule's next snapshot", is_removed)
+    cluster.dfs("snapshot", "restore", f"/{top.name}", "before")
+    cluster.wait_for("the schedule runs", lambda: list((top / "project/.snapshots").glob("weekly-*")))
+
+
 def test_a_closed_file_stays_closed_although_the_restore_replaces_it_first(cluster, top):
     cluster.dfs("set", "--trash", "off", f"/{top.name}")
     shell(top, "mkdir dir; echo old | tee other dir/file")
@@ -203,7 +273,7 @@ def test_a_series_of_which_a_part_has_given_way_is_reported(cluster, top, remove
     def files_in_trash():
         return [entry for entry in cluster.json("trash", "ls", f"/{top.name}") if entry["size"] == MIB]
 
-    cluster.dfs("quota", "set", f"/{top.name}", "--history", "2MiB")
+    cluster.dfs("quota", "set", f"/{top.name}", "--history", "2MiB", "--force")
     cluster.wait_for("the oldest file has given way", lambda: len(files_in_trash()) == 2)
     cluster.refused(1, "have left the trash", "trash", "restore", f"/{top.name}/photos")
     assert [(top / name).exists() for name in names] == [False, True, True]

@@ -20,11 +20,27 @@ async fn once_counted<F: Future<Output = FsResult<answer::Body>>>(request: impl 
     request().await
 }
 
+fn quota_change(
+    dir: InodeNo,
+    account: Account,
+    quota: Quota,
+    allowance: Option<v1::SetAllowance>,
+) -> v1::TreeChange {
+    v1::TreeChange {
+        ino: dir.get(),
+        op: Some(tree_change::Op::SetQuota(quota)),
+        account: account.number(),
+        allowance,
+        ..v1::TreeChange::default()
+    }
+}
+
 impl Client {
     /// Sets an account's quota below a directory. One without limits removes it. Without `allowance`, a new
     /// quota gets the default history allowance, and an existing one keeps its own.
     ///
     /// # Errors
+    /// [`NEEDS_FORCE`](crate::history::NEEDS_FORCE) if a lower allowance would delete history.
     /// `ErrorNotPermitted`, `ErrorNotDir`, and the session's.
     pub async fn set_quota(
         &self,
@@ -34,14 +50,35 @@ impl Client {
         quota: Quota,
         allowance: Option<v1::SetAllowance>,
     ) -> FsResult<()> {
-        let change = v1::TreeChange {
-            ino: dir.get(),
-            op: Some(tree_change::Op::SetQuota(quota)),
-            account: account.number(),
-            allowance,
-            ..v1::TreeChange::default()
-        };
+        self.change_quota(cred, quota_change(dir, account, quota, allowance)).await
+    }
 
+    /// As [`Client::set_quota`], even if a lower allowance deletes history.
+    ///
+    /// # Errors
+    /// `ErrorNotPermitted`, `ErrorNotDir`, and the session's.
+    pub async fn force_quota(
+        &self,
+        cred: &Cred,
+        dir: InodeNo,
+        account: Account,
+        quota: Quota,
+        allowance: Option<v1::SetAllowance>,
+    ) -> FsResult<()> {
+        self.change_quota(
+            cred,
+            v1::TreeChange { force: true, ..quota_change(dir, account, quota, allowance) },
+        )
+        .await
+    }
+
+    /// Gives a directory the last settings of `source`, a removed directory in a snapshot.
+    pub(crate) async fn copy_settings(&self, cred: &Cred, source: InodeNo, dir: InodeNo) -> FsResult<()> {
+        let empty = quota_change(dir, Account::All, Quota::default(), None);
+        self.change_quota(cred, v1::TreeChange { settings_of: source.get(), ..empty }).await
+    }
+
+    async fn change_quota(&self, cred: &Cred, change: v1::TreeChange) -> FsResult<()> {
         let request = || async {
             self.inner.change(cred, mutation::Op::Tree(change.clone()), Touched::default()).await.1
         };

@@ -1,6 +1,6 @@
 //! The authors of snapshots and schedules. A confined identity may act as root, so the uid is not enough.
 
-use super::scope;
+use super::{former_roots, scope};
 use crate::context::{ApplyContext, Caller};
 use crate::kv::Tx;
 use crate::rows::{OpResult, refused};
@@ -44,7 +44,9 @@ impl Author {
         if root == 0 || root == self.scope || !self.is_operator(tx)? {
             return Ok(false);
         }
-        let Some(own_root) = tx.find_inode(InodeNo(self.scope))? else { return Ok(true) };
+        let Some(own_root) = tx.find_inode(InodeNo(self.scope))? else {
+            return Ok(!former_roots::of(tx, InodeNo(root))?.contains(&self.scope));
+        };
         Ok(!scope::contains(tx, &v1::Scope { root, user: None }, &own_root)?)
     }
 

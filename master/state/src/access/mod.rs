@@ -2,6 +2,7 @@
 //! session's scope (I13).
 
 pub mod author;
+pub(super) mod former_roots;
 pub mod hard_links;
 pub(super) mod parent_index;
 pub(super) mod removed_paths;

@@ -1,7 +1,7 @@
 //! Access to removed files (I13): a user must pass each directory of the former path, with the permissions
 //! that it had at the removal and with those that it has now.
 
-use super::parent_index;
+use super::{former_roots, parent_index};
 use crate::history::keys::trash;
 use crate::kv::Tx;
 use crate::permissions::acl::{self, Acl, Verdict};
@@ -106,14 +106,15 @@ impl<'c> PathCheck<'c> {
 
     /// Without a record, a directory that is gone counts as closed.
     fn passes_all(&mut self, ancestors: &[u64], recorded: Option<&PathPermissions>) -> io::Result<bool> {
-        let Some(depth) = ancestors.iter().position(|dir| *dir == self.base.get()) else { return Ok(false) };
+        let top = former_roots::on_path(self.tx, self.base, ancestors)?;
+        let Some(depth) = ancestors.iter().position(|dir| *dir == top.get()) else { return Ok(false) };
         if self.user.is_root() {
             return Ok(true);
         }
 
         let path = &ancestors[depth..];
-        for dir in path {
-            if !self.admits_now(*dir)?.unwrap_or(recorded.is_some()) {
+        for dir in std::iter::once(self.base.get()).chain(path[1..].iter().copied()) {
+            if !self.admits_now(dir)?.unwrap_or(recorded.is_some()) {
                 return Ok(false);
             }
         }
@@ -164,7 +165,7 @@ fn hides(tx: &Tx<'_>, scope: &Scope, inode: &Inode) -> io::Result<bool> {
     let mut check = PathCheck::new(tx, owner, InodeNo(scope.root));
     if let Some(key) = inode.trash_key
         && let Some(row) = tx.row::<TrashRow>(&trash(key))?
-        && row.ancestors.contains(&scope.root)
+        && row.ancestors.contains(&former_roots::on_path(tx, InodeNo(scope.root), &row.ancestors)?.get())
     {
         return Ok(!check.passes(&row)?);
     }

@@ -1,7 +1,7 @@
 //! Scopes: a confined session may address an inode by number only if a path from its root leads there (I13).
 
 use super::parent_index::{self, DEPTH_MAX, NO_PARENT};
-use super::removed_paths;
+use super::{former_roots, removed_paths};
 use crate::history::views;
 use crate::kv::{Kv, Tx};
 use crate::permissions::{self, EXEC};
@@ -156,11 +156,15 @@ impl Walk<'_> {
     /// users, only the orphan's owner passes one.
     fn contained(&self, orphan: &Inode) -> io::Result<bool> {
         let passes_all = self.scope.user.as_ref().is_none_or(|user| permissions::owns(user, &orphan.attr));
-        for dir in parent_index::last_ancestors(self.tx, orphan.ino())? {
+        let ancestors = parent_index::last_ancestors(self.tx, orphan.ino())?;
+        let numbers: Vec<_> = ancestors.iter().map(|dir| dir.get()).collect();
+        let root = former_roots::on_path(self.tx, InodeNo(self.scope.root), &numbers)?;
+
+        for dir in ancestors {
             if !passes_all && self.searchable(dir)?.is_none() {
                 break;
             }
-            if dir.get() == self.scope.root {
+            if dir == root {
                 return Ok(true);
             }
         }

@@ -1,6 +1,7 @@
 //! The scope of versions: a caller sees one only if it could reach the file while that had this content
 //! (I13). A rename, a hard link or a moved directory thus discloses the current content and no earlier one.
 
+use super::former_roots;
 use super::parent_index::{self, DEPTH_MAX, NO_PARENT};
 use crate::history::content;
 use crate::kv::Tx;
@@ -87,7 +88,9 @@ pub fn is_visible(
     Ok(row.places.is_empty() || content::is_current(tx, row, owner)?)
 }
 
-fn reaches(tx: &Tx<'_>, root: InodeNo, user: Option<&Cred>, place: &VersionPlace) -> io::Result<bool> {
+/// Whether a caller that is confined to `root` could get to a place, or can now.
+pub fn reaches(tx: &Tx<'_>, root: InodeNo, user: Option<&Cred>, place: &VersionPlace) -> io::Result<bool> {
+    let root = former_roots::on_path(tx, root, &place.ancestors)?;
     let mut closed = place.closed.iter().peekable();
     for ancestor in &place.ancestors {
         if let Some(dir) = closed.next_if(|dir| dir.ino == *ancestor)

@@ -183,6 +183,7 @@ fn detail(op: &Op, level: FeatureLevel) -> String {
         Op::Rename(rename) if rename.exchange => text(b"exchange"),
         Op::CopyRange(copy) => vec![named("from_ino", Some(copy.from))],
         Op::Tree(v1::TreeChange { settings_from: Some(key), .. }) => vec![named("entry", Some(key.number))],
+        Op::Tree(v1::TreeChange { settings_of: source @ 1.., .. }) => vec![named("from_ino", Some(*source))],
         Op::Tree(v1::TreeChange { op: Some(change), account, allowance, .. }) => match change {
             Tree::CreateSnapshot(v1::CreateSnapshot { name, .. })
             | Tree::LockSnapshot(v1::LockSnapshot { name, .. })

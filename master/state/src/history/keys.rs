@@ -70,10 +70,15 @@ pub fn trash(entry: TrashKey) -> Vec<u8> {
     key(tag::TRASH, &[entry.retention_s, entry.number], &[])
 }
 
+/// Only the keys of history rows contain it.
+pub fn kept_settings(dir: InodeNo, account: u64) -> Vec<u8> {
+    key(tag::KEPT_SETTINGS, &[dir.get(), account], &[])
+}
+
 /// The inode whose snapshots see a row. None: the row has no history.
 pub fn owner_of(key: &[u8]) -> Option<InodeNo> {
     let owner = match *key.first()? {
-        tag::INODE | tag::DENTRY | tag::SLICE | tag::XATTR => keys::number(key, 0),
+        tag::INODE | tag::DENTRY | tag::SLICE | tag::XATTR | tag::KEPT_SETTINGS => keys::number(key, 0),
         tag::PARENT => keys::number(key, 1),
         _ => None,
     };

@@ -7,7 +7,7 @@ use crate::keys::tag;
 use crate::ops::history::{charge, handovers, placement, preserve, release, snapshots, trim, versions};
 use crate::ops::mirrors;
 use crate::ops::namespace::{adoption, trash};
-use crate::ops::restore::identity_roots;
+use crate::ops::restore::{identity_roots, kept_settings};
 use crate::rows::{OpResult, refused};
 use crate::usage::{self, accounting, policy};
 use dfs_proto::InodeNo;
@@ -34,6 +34,9 @@ pub fn change(s: &mut ApplyContext<'_>, by: &Caller<'_>, change: &v1::TreeChange
         }
         Some(Op::LockSnapshot(op)) => snapshots::lock(s, by, &inode, op)?,
         Some(Op::SetSchedule(op)) => policy::set_schedule(s, by, &inode, *op)?,
+        Some(Op::SetQuota(_)) if change.settings_of != 0 => {
+            kept_settings::restore(s, by, &inode, InodeNo(change.settings_of))?;
+        }
         Some(Op::SetQuota(op)) => match change.settings_from {
             Some(key) => usage::removed_settings::restore(s, by, &inode, key)?,
             None => policy::set_quota(s, by, &inode, change, *op)?,

@@ -9,7 +9,7 @@ use crate::ops::history::release::Heirs;
 use crate::ops::history::snapshots;
 use crate::ops::namespace::adoption;
 use crate::ops::namespace::trash_listing::Listing;
-use crate::ops::restore::{identity_roots, room};
+use crate::ops::restore::{identity_roots, kept_settings, places, room};
 use crate::ops::storage_report;
 use crate::permissions::{self, EXEC, READ};
 use crate::rows::{Inode, OpResult, refused};
@@ -55,6 +55,8 @@ pub fn answer(
             let now_ms = cluster.now.map_or(0, v1::Timestamp::millis);
             Ok(identity_roots::report(tx, (cred, root), InodeNo(query.source), now_ms)?)
         }
+        Ok(Topic::Places) => places::report(tx, (cred, root), &request.inode, query.source),
+        Ok(Topic::KeptSettings) => kept_settings::report(tx, (cred, root), InodeNo(query.source)),
         Ok(Topic::Usage) => request.usage(),
         Ok(Topic::Snapshots) => request.snapshots(root),
         Ok(Topic::ExclusiveBytes) => {

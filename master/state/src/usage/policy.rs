@@ -4,22 +4,27 @@
 use super::{allowance, owner_quotas};
 use crate::access::author::Author;
 use crate::context::{ApplyContext, Caller};
+use crate::kv::Tx;
 use crate::permissions;
 use crate::rows::{Inode, OpResult, refused};
 use dfs_proto::InodeNo;
 use dfs_proto::quota::Account;
 use dfs_proto::tree::{KEEP_MAX, TRASH_SECONDS_MAX};
-use dfs_proto::v1::{DirectoryRow, ErrorCode, HistoryAccount, Quota, Schedule, TreeChange};
+use dfs_proto::v1::{Cred, DirectoryRow, ErrorCode, HistoryAccount, Quota, Schedule, TreeChange};
 
 /// Requires an existing directory that the caller owns.
 pub fn require_owner(by: &Caller<'_>, dir: &Inode) -> OpResult<()> {
+    require_own(by.cred, dir)
+}
+
+fn require_own(cred: &Cred, dir: &Inode) -> OpResult<()> {
     if !dir.is_dir() {
         return Err(ErrorCode::ErrorNotDir.into());
     }
     if dir.attr.nlink == 0 {
         return refused(ErrorCode::ErrorNotFound, "the directory was removed");
     }
-    if !permissions::owns(by.cred, &dir.attr) {
+    if !permissions::owns(cred, &dir.attr) {
         return refused(ErrorCode::ErrorNotPermitted, "only the directory's owner or root may do this");
     }
     Ok(())
@@ -51,12 +56,12 @@ pub fn reindex(s: &mut ApplyContext<'_>, dir: InodeNo) -> OpResult<()> {
 
 /// Whether the caller is root, or the owner of the cluster's root directory, who runs a cluster without being
 /// root.
-fn is_operator(s: &ApplyContext<'_>, by: &Caller<'_>) -> OpResult<bool> {
-    Ok(by.cred.is_root() || by.cred.uid == s.tx.inode(InodeNo::ROOT)?.attr.uid)
+fn is_operator(tx: &Tx<'_>, cred: &Cred) -> OpResult<bool> {
+    Ok(cred.is_root() || cred.uid == tx.inode(InodeNo::ROOT)?.attr.uid)
 }
 
 pub fn set_audit_opens(s: &mut ApplyContext<'_>, by: &Caller<'_>, dir: &Inode, on: bool) -> OpResult<()> {
-    if by.root != InodeNo::ROOT || !is_operator(s, by)? {
+    if by.root != InodeNo::ROOT || !is_operator(&s.tx, by.cred)? {
         return refused(
             ErrorCode::ErrorNotPermitted,
             "only root, with an identity for the whole cluster, may change what is audited",
@@ -69,6 +74,19 @@ pub fn set_audit_opens(s: &mut ApplyContext<'_>, by: &Caller<'_>, dir: &Inode, o
     update(s, dir.ino(), |row| row.audit_opens = on)
 }
 
+pub fn require_quota_setter(tx: &Tx<'_>, (cred, root): (&Cred, InodeNo), dir: &Inode) -> OpResult<()> {
+    if !is_operator(tx, cred)? {
+        return refused(ErrorCode::ErrorNotPermitted, "only root may change a quota");
+    }
+    if root != InodeNo::ROOT && root == dir.ino() {
+        return refused(
+            ErrorCode::ErrorNotPermitted,
+            "an identity cannot change the quota of its own subtree",
+        );
+    }
+    require_own(cred, dir)
+}
+
 pub fn set_quota(
     s: &mut ApplyContext<'_>,
     by: &Caller<'_>,
@@ -76,16 +94,7 @@ pub fn set_quota(
     change: &TreeChange,
     quota: Quota,
 ) -> OpResult<()> {
-    if !is_operator(s, by)? {
-        return refused(ErrorCode::ErrorNotPermitted, "only root may change a quota");
-    }
-    if by.root != InodeNo::ROOT && by.root == dir.ino() {
-        return refused(
-            ErrorCode::ErrorNotPermitted,
-            "an identity cannot change the quota of its own subtree",
-        );
-    }
-    require_owner(by, dir)?;
+    require_quota_setter(&s.tx, (by.cred, by.root), dir)?;
     let quota = Some(quota).filter(|quota| *quota != Quota::default());
     s.tree().uses_quotas |= quota.is_some();
 

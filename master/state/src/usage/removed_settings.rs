@@ -7,10 +7,11 @@ use super::{allowance, owner_quotas, policy};
 use crate::access::trash_viewer::Viewer;
 use crate::context::{ApplyContext, Caller};
 use crate::history::keys::trash;
+use crate::kv::Tx;
 use crate::rows::{Inode, OpResult, refused};
 use dfs_proto::InodeNo;
 use dfs_proto::quota::Account;
-use dfs_proto::v1::{DirectoryRow, ErrorCode, TrashKey, TrashRow};
+use dfs_proto::v1::{DirectoryRow, ErrorCode, HistoryAccount, KeptSettings, TrashKey, TrashRow};
 use std::io;
 
 /// A row without its place and its usage. None: the directory has no settings.
@@ -47,14 +48,42 @@ pub fn restore(s: &mut ApplyContext<'_>, by: &Caller<'_>, dir: &Inode, key: Tras
     let Some(old) = entry.settings.take() else { return Ok(()) };
     s.tx.put_row(trash(key), &entry);
 
-    let removed = InodeNo(entry.ino);
+    let all = with_accounts(&s.tx, InodeNo(entry.ino), old)?;
+    give(s, dir, all)
+}
+
+/// A directory's settings, with the rows of its allowances and its user and group quotas. Those stay until its
+/// inode is freed.
+pub fn with_accounts(tx: &Tx<'_>, dir: InodeNo, settings: DirectoryRow) -> io::Result<Vec<KeptSettings>> {
+    let mut all = vec![KeptSettings { directory: Some(settings), ..KeptSettings::default() }];
+    for (account, quota) in owner_quotas::list(tx, dir, 0, usize::MAX)? {
+        all.push(KeptSettings { account: account.number(), quota: Some(quota), ..KeptSettings::default() });
+    }
+
+    for kept in &mut all {
+        kept.allowance = Some(allowance::read(tx, HistoryAccount { dir: dir.get(), subject: kept.account })?);
+    }
+    Ok(all)
+}
+
+/// Gives a directory those of the settings that it lacks.
+pub fn give(s: &mut ApplyContext<'_>, dir: InodeNo, all: Vec<KeptSettings>) -> OpResult<()> {
     let present = s.directories.get(&s.tx, dir)?.clone();
-    if present.quota.is_none() {
-        allowance::restore(s, removed, dir, Account::All.number())?;
+    let mut old = DirectoryRow::default();
+    for kept in all {
+        match kept.directory {
+            Some(settings) => old = settings,
+            None if present.owner_quotas > 0 => continue,
+            None => s.tx.put_row(owner_quotas::key(dir, kept.account), &kept.quota.unwrap_or_default()),
+        }
+
+        let has_own_quota = kept.account == Account::All.number() && present.quota.is_some();
+        let settings = kept.allowance.unwrap_or_default();
+        if settings.limits.is_some() && !has_own_quota {
+            allowance::turn_on(s, HistoryAccount { dir: dir.get(), subject: kept.account }, &settings)?;
+        }
     }
-    if present.owner_quotas == 0 {
-        copy_owner_quotas(s, removed, dir)?;
-    }
+
     if old.audit_opens && !present.audit_opens {
         s.cluster.audit.get_or_insert_default().open_directories += 1;
     }
@@ -68,13 +97,4 @@ pub fn restore(s: &mut ApplyContext<'_>, by: &Caller<'_>, dir: &Inode, key: Tras
         row.schedule_scope = old.schedule_scope;
     }
     policy::count_owner_quotas(s, dir)
-}
-
-/// The old rows go with the removed directory's inode.
-fn copy_owner_quotas(s: &mut ApplyContext<'_>, removed: InodeNo, dir: InodeNo) -> io::Result<()> {
-    for (account, quota) in owner_quotas::list(&s.tx, removed, 0, usize::MAX)? {
-        s.tx.put_row(owner_quotas::key(dir, account.number()), &quota);
-        allowance::restore(s, removed, dir, account.number())?;
-    }
-    Ok(())
 }

@@ -155,7 +155,7 @@ pub(crate) fn step(s: &mut ApplyContext<'_>) -> io::Result<()> {
         page
     } else {
         let numbers = index.indexed_blocks * BLOCK..s.tree().last_trash / BLOCK * BLOCK;
-        let search = Search { tx: &s.tx, index, subject: Subject::ALL, newest_first: false };
+        let search = Search { tx: &s.tx, index, subjects: &[Subject::ALL], newest_first: false };
         let (page, rest) = search.page(numbers)?;
         index.indexed_blocks = rest.start / BLOCK;
         page
@@ -193,7 +193,7 @@ type Entries = Vec<(TrashKey, TrashRow)>;
 pub(crate) struct Search<'s> {
     pub tx: &'s Tx<'s>,
     pub index: TrashIndex,
-    pub subject: Subject,
+    pub subjects: &'s [Subject],
     pub newest_first: bool,
 }
 
@@ -224,14 +224,17 @@ impl Search<'_> {
         Ok((entries, numbers))
     }
 
-    /// The rows that have the subject's entries of some blocks.
+    /// The rows that have the subjects' entries of some blocks.
     fn ranges(&self, blocks: &Range<u64>) -> Vec<keys::KeyRange> {
         let indexed = blocks.start..blocks.end.min(self.index.indexed_blocks);
         let newer = blocks.start.max(self.index.indexed_blocks)..blocks.end;
-        let deep = self.subject.is_directory().then(|| (Subject::DEEP, indexed.clone()));
+        let deep =
+            self.subjects.iter().any(|one| one.is_directory()).then(|| (Subject::DEEP, indexed.clone()));
 
-        [(self.subject, indexed), (Subject::ALL, newer)]
-            .into_iter()
+        self.subjects
+            .iter()
+            .map(|subject| (*subject, indexed.clone()))
+            .chain([(Subject::ALL, newer)])
             .chain(deep)
             .filter(|(_, blocks)| !blocks.is_empty())
             .map(|(subject, blocks)| (subject.key(blocks.start, 0), subject.key(blocks.end, 0)))

@@ -5,6 +5,7 @@ use crate::access::parent_index;
 use crate::context::{ApplyContext, Caller, check_name, directory};
 use crate::ops::history::alert_snapshots;
 use crate::ops::namespace::trash;
+use crate::ops::restore::kept_settings;
 use crate::ops::{mirrors, object_lock};
 use crate::permissions::{self, EXEC};
 use crate::rows::{Inode, OpResult, refused};
@@ -74,6 +75,7 @@ pub fn lose_name(
     if inode.attr.has_snapshots {
         alert_snapshots::pass_up(s, inode, dir)?;
     }
+    kept_settings::keep(s, inode)?;
     trash::record(s, inode, dir, name, deletion)?;
     s.unindex(inode.ino(), dir, name);
     inode.attr.loses_name(s.now);

@@ -10,7 +10,7 @@
 //! Entries sort by retention and then by age. The first entry of each retention is thus both its oldest and
 //! the next to expire.
 
-use crate::access::{removed_paths, trash_viewer};
+use crate::access::{former_roots, removed_paths, trash_viewer};
 use crate::context::ApplyContext;
 use crate::history::keys::trash;
 use crate::history::trash::index::{self, Bits};
@@ -172,10 +172,11 @@ pub(crate) fn purge(
         let key = trash(entry);
         let Some(row) = s.tx.row::<TrashRow>(&key)? else { continue };
         let inode = s.tx.find_inode(InodeNo(row.ino))?;
-        if let (Some((cred, base)), Some(inode)) = (user, &inode)
-            && !(path_below(&row, base).is_some() && trash_viewer::is_own(&s.tx, cred, base, inode)?)
-        {
-            continue;
+        if let (Some((cred, base)), Some(inode)) = (user, &inode) {
+            let top = former_roots::on_path(&s.tx, base, &row.ancestors)?;
+            if path_below(&row, top).is_none() || !trash_viewer::is_own(&s.tx, cred, base, inode)? {
+                continue;
+            }
         }
 
         // A user purges what is restored, or no longer wanted.

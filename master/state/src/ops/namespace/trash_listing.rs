@@ -1,7 +1,7 @@
 //! Pages of the trash, as one user sees it.
 
-use crate::access::removed_paths;
 use crate::access::trash_viewer::Viewer;
+use crate::access::{former_roots, removed_paths};
 use crate::history::keys::trash;
 use crate::history::trash::index::{self, PAGE, Search, Subject};
 use crate::history::trash::{path_below, read_row};
@@ -50,10 +50,11 @@ impl Listing<'_> {
         cursor: Option<u64>,
     ) -> io::Result<TrashPage> {
         // A subtree may have been renamed, so the paths of its entries are unknown.
-        let subject = if self.base == InodeNo::ROOT {
-            Subject::path(self.hash_key, &self.query.name)
+        let subjects = if self.base == InodeNo::ROOT {
+            vec![Subject::path(self.hash_key, &self.query.name)]
         } else {
-            Subject::directory(self.base)
+            let former = former_roots::of(self.tx, self.base)?.into_iter().map(InodeNo);
+            former.chain([self.base]).map(Subject::directory).collect()
         };
 
         let newest_first = options.newest_first;
@@ -64,7 +65,8 @@ impl Listing<'_> {
             None => {}
         }
 
-        let (entries, rest) = Search { tx: self.tx, index, subject, newest_first }.page(numbers)?;
+        let (entries, rest) =
+            Search { tx: self.tx, index, subjects: &subjects, newest_first }.page(numbers)?;
         let cursor = if newest_first { rest.end } else { rest.start };
         let next = if rest.is_empty() { Bytes::new() } else { Bytes::copy_from_slice(&cursor.to_be_bytes()) };
         Ok(TrashPage { items: self.items(&entries)?, next, is_ordered: true })
@@ -88,7 +90,7 @@ impl Listing<'_> {
         let mut visible = Vec::new();
         let mut hidden = Vec::new();
         for (key, row) in entries {
-            let Some(path) = path_below(row, self.base).filter(is_wanted) else { continue };
+            let Some(path) = path_below(row, self.base_of(row)?).filter(is_wanted) else { continue };
             if viewer.sees(row)? {
                 visible.push((key, row, path));
             } else if path != top {
@@ -134,19 +136,23 @@ impl Listing<'_> {
         Ok(items)
     }
 
+    /// The session's root as it was at an entry's removal.
+    fn base_of(&self, row: &TrashRow) -> io::Result<InodeNo> {
+        former_roots::on_path(self.tx, self.base, &row.ancestors)
+    }
+
     /// An item with only what it says of the directories above an entry.
     fn surroundings(&self, row: &TrashRow) -> io::Result<TrashItem> {
+        let base = self.base_of(row)?;
         let depth = self.query.name.split(|byte| *byte == b'/').filter(|name| !name.is_empty()).count();
-        let top =
-            row.ancestors.iter().chain([&row.ino]).skip_while(|dir| **dir != self.base.get()).nth(depth);
+        let top = row.ancestors.iter().chain([&row.ino]).skip_while(|dir| **dir != base.get()).nth(depth);
         let losses = match top {
             Some(top) => losses::below(self.tx, InodeNo(*top))?,
             None => Vec::new(),
         };
 
-        let closed = removed_paths::closed_below(self.tx, row, self.base)?;
-        let ancestors =
-            row.ancestors.iter().copied().skip_while(|dir| *dir != self.base.get()).skip(1).collect();
+        let closed = removed_paths::closed_below(self.tx, row, base)?;
+        let ancestors = row.ancestors.iter().copied().skip_while(|dir| *dir != base.get()).skip(1).collect();
         Ok(TrashItem { closed, losses, ancestors, ..TrashItem::default() })
     }
 

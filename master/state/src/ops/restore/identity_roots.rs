@@ -115,7 +115,7 @@ fn could_have_moved(tx: &Tx<'_>, by: &Caller<'_>, dir: u64) -> io::Result<bool> 
 }
 
 /// The directory that a view of the trash or of a snapshot shows, if it is the caller's.
-fn original(s: &ApplyContext<'_>, by: &Caller<'_>, view: InodeNo) -> OpResult<u64> {
+pub(super) fn original(s: &ApplyContext<'_>, by: &Caller<'_>, view: InodeNo) -> OpResult<u64> {
     let views = Views(&s.tx);
     let tx = Tx::new(&views);
     let shown = tx.inode(view)?;
@@ -171,13 +171,16 @@ pub(crate) fn take_place(
         return refused(ErrorCode::ErrorExists, text);
     }
 
+    let mut former_roots = BTreeSet::new();
     for mut identity in moved {
         identity.former_roots.insert(0, identity.root);
         identity.former_roots.truncate(FORMER_ROOTS_MAX);
         identity.root = dir.attr.ino;
         identity.first_session = s.cluster.next_session;
         s.tx.put_row(keys::identity(identity.id), &identity);
+        former_roots.extend(identity.former_roots);
     }
+    s.directories.get_mut(&s.tx, dir.ino())?.former_roots = former_roots.into_iter().collect();
 
     // A change that the leader has prepared from the old rows must fail.
     let mut access: AccessRow = s.tx.row(&keys::access())?.unwrap_or_default();

@@ -136,18 +136,36 @@ pub(crate) fn quota_changed(
         return Ok(());
     }
 
-    let old = read(&s.tx, account)?;
-    let is_confined = by.root != InodeNo::ROOT;
+    match following(read(&s.tx, account)?, by.root, had_quota, quota, wish)? {
+        Some(new) if new.limits.is_some() => turn_on(s, account, &new)?,
+        Some(_) => turn_off(&mut s.tx, account)?,
+        None => {}
+    }
+    Ok(())
+}
+
+/// An account after a caller who is confined to `root` has set its quota. None: it stays as it is.
+pub(crate) fn following(
+    old: AllowanceRow,
+    root: InodeNo,
+    had_quota: bool,
+    quota: Option<Quota>,
+    wish: Option<SetAllowance>,
+) -> OpResult<Option<AllowanceRow>> {
+    let is_confined = root != InodeNo::ROOT;
     if is_confined && old.limits.is_some() && !old.delegated {
         let text = "only an identity for the whole cluster may change this history allowance";
-        return wish.map_or(Ok(()), |_| refused(ErrorCode::ErrorNotPermitted, text));
+        return wish.map_or(Ok(None), |_| refused(ErrorCode::ErrorNotPermitted, text));
     }
 
     let is_on = wish.map_or(old.limits.is_some() || !had_quota, |wish| !wish.off);
     if is_on && wish.is_some() && quota.is_none() {
         return refused(ErrorCode::ErrorInvalid, "a history allowance needs a quota on bytes or files");
     }
-    let Some(quota) = quota.filter(|_| is_on) else { return Ok(turn_off(&mut s.tx, account)?) };
+    let quota = match quota {
+        Some(quota) if is_on => quota,
+        _ => return Ok(Some(AllowanceRow { limits: None, explicit: None, ..old })),
+    };
 
     let or = |first: HistoryLimits, second: HistoryLimits| HistoryLimits {
         bytes: first.bytes.or(second.bytes),
@@ -157,16 +175,19 @@ pub(crate) fn quota_changed(
     let kept = old.explicit.filter(|_| old.delegated == is_confined).unwrap_or_default();
     let explicit = or(HistoryLimits { bytes, rows }, kept);
 
-    let settings = AllowanceRow {
+    Ok(Some(AllowanceRow {
         limits: Some(or(explicit, default_limits(quota))),
         explicit: Some(explicit),
         delegated: is_confined,
         ..old
-    };
-    Ok(turn_on(s, account, &settings)?)
+    }))
 }
 
-fn turn_on(s: &mut ApplyContext<'_>, account: HistoryAccount, settings: &AllowanceRow) -> io::Result<()> {
+pub(super) fn turn_on(
+    s: &mut ApplyContext<'_>,
+    account: HistoryAccount,
+    settings: &AllowanceRow,
+) -> io::Result<()> {
     let AllowanceRow { limits, explicit, delegated, .. } = *settings;
     update(&mut s.tx, account, |row| *row = AllowanceRow { limits, explicit, delegated, ..*row })?;
 
@@ -177,17 +198,6 @@ fn turn_on(s: &mut ApplyContext<'_>, account: HistoryAccount, settings: &Allowan
 
 pub(crate) fn turn_off(tx: &mut Tx<'_>, account: HistoryAccount) -> io::Result<()> {
     update(tx, account, |row| *row = AllowanceRow { limits: None, explicit: None, ..*row })
-}
-
-/// Gives a directory that is restored from the trash the allowance that it had.
-pub(crate) fn restore(
-    s: &mut ApplyContext<'_>,
-    removed: InodeNo,
-    dir: InodeNo,
-    subject: u64,
-) -> io::Result<()> {
-    let settings = read(&s.tx, HistoryAccount { dir: removed.get(), subject })?;
-    settings.limits.map_or(Ok(()), |_| turn_on(s, HistoryAccount { dir: dir.get(), subject }, &settings))
 }
 
 pub(crate) type Payer = (HistoryAccount, AllowanceRow);
