@@ -2,7 +2,21 @@
 
 import { decodePath, encodePath, get, post } from "./api.js";
 import { historyOf } from "./history.js";
-import { bar, button, card, dialog, field, form, h, heading, link, size, table, tile } from "./ui.js";
+import {
+  askingBeforeLoss,
+  bar,
+  button,
+  card,
+  dialog,
+  field,
+  form,
+  h,
+  heading,
+  link,
+  size,
+  table,
+  tile,
+} from "./ui.js";
 
 /** @import { QuotaUsage } from "./responses.js" */
 /** @import { Route } from "./ui.js" */
@@ -25,7 +39,7 @@ const setQuota = (path, old = {}) =>
       }),
     ],
     "Save",
-    (fields) => post("quota", { path, ...fields }),
+    (fields) => askingBeforeLoss("Save", (force) => post("quota", { path, ...fields, force })),
   );
 
 /** @param {number} seconds */

@@ -1,5 +1,6 @@
 //! `dfs quota`: sets, lists and removes the quotas of directories, and of users and groups below them.
 
+use super::undo;
 use crate::context::Context;
 use crate::error::{About, CliError};
 use crate::file_access::{Last, Remote, join};
@@ -22,6 +23,9 @@ pub enum Command {
         owner: Owner,
         #[command(flatten)]
         limits: Limits,
+        /// Set them even if a lower history allowance deletes trash entries or versions
+        #[arg(long)]
+        force: bool,
     },
     /// List the quotas at and below a directory, with their use
     Ls {
@@ -87,8 +91,9 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
         {
             Err(CliError::Usage("--history off takes no --history-rows".to_owned()))
         }
-        Command::Set { limits, .. } => {
-            let lines = [Line::new(dir, &set(remote, ino, account, limits).await.about(place.shown())?)];
+        Command::Set { limits, force, .. } => {
+            let outcome = set(remote, ino, account, limits, *force).await;
+            let lines = [Line::new(dir, &undo::about_loss(outcome, &place.shown())?)];
             context.output.summary(&lines[0].usage, show(&lines).trim_end())
         }
         Command::Rm { .. } => {
@@ -117,7 +122,13 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
     }
 }
 
-async fn set(remote: &Remote, dir: InodeNo, account: Account, limits: &Limits) -> FsResult<AccountUsage> {
+async fn set(
+    remote: &Remote,
+    dir: InodeNo,
+    account: Account,
+    limits: &Limits,
+    force: bool,
+) -> FsResult<AccountUsage> {
     let read = async || {
         let entries = remote.client.usage_by_account(&remote.cred, dir, account..=account).await;
         entries.map(|mut entries| entries.pop().unwrap_or_default())
@@ -127,7 +138,12 @@ async fn set(remote: &Remote, dir: InodeNo, account: Account, limits: &Limits) -
     let quota = Quota { bytes: limits.bytes.or(old.bytes), files: limits.files.or(old.files) };
     let with_rows = |rows| SetAllowance { rows: Some(rows), ..limits.history.unwrap_or_default() };
     let allowance = limits.history_rows.map(with_rows).or(limits.history);
-    remote.client.set_quota(&remote.cred, dir, account, quota, allowance).await?;
+
+    if force {
+        remote.client.force_quota(&remote.cred, dir, account, quota, allowance).await?;
+    } else {
+        remote.client.set_quota(&remote.cred, dir, account, quota, allowance).await?;
+    }
     read().await
 }
 

@@ -349,7 +349,7 @@ async fn restore(
     } else {
         history.restore_snapshot_path(root, &steps, target, place.attr, options).await
     };
-    undo::report(context, undo::about_restore(outcome, &shown)?)
+    undo::report(context, undo::about_loss(outcome, &shown)?)
 }
 
 async fn schedule(context: &Context, remote: &Remote, args: ScheduleArgs) -> Result {

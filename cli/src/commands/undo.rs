@@ -50,7 +50,7 @@ pub fn needs_force(subject: &str, loss: &str) -> CliError {
 }
 
 /// As [`About::about`].
-pub fn about_restore(outcome: FsResult<Restored>, subject: &str) -> Result<Restored> {
+pub fn about_loss<T>(outcome: FsResult<T>, subject: &str) -> Result<T> {
     match outcome {
         Err(error) if error.code == NEEDS_FORCE => Err(needs_force(subject, &error.message)),
         outcome => outcome.about(subject),

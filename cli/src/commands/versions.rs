@@ -79,7 +79,7 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
             let (number, version) = choose(choice)?;
             let outcome =
                 remote.history().restore_version_with(InodeNo(file.ino), &version, (*consent).into()).await;
-            if undo::about_restore(outcome, &place.shown())?.kept_closed > 0 {
+            if undo::about_loss(outcome, &place.shown())?.kept_closed > 0 {
                 print_error(&format!(
                     "{} is now closed to those who could not read that version",
                     place.shown()

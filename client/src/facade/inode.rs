@@ -6,8 +6,9 @@ use crate::OpenFlags;
 use bytes::Bytes;
 use dfs_proto::limits::{DIR_PAGE_MAX, NAME_MAX};
 use dfs_proto::posix::acl::{self, Acl, Verdict};
+use dfs_proto::quota::Account;
 use dfs_proto::v1::tree_query::Topic;
-use dfs_proto::v1::{Attr, DirPage, ErrorCode, FsStats, Kind, SetAttr, TreeReport, tree_change};
+use dfs_proto::v1::{Attr, DirPage, ErrorCode, FsStats, Kind, Quota, SetAttr, TreeReport, tree_change};
 use dfs_proto::{FsError, FsResult, InodeNo};
 
 /// A file or directory that a user has reached by a path. Its methods fail with `ErrorAccess` or
@@ -188,11 +189,20 @@ impl Inode {
         to_completion(async move { fs.client.setattr(&fs.cred, change).await }).await
     }
 
-    /// Takes or deletes a snapshot, or sets a quota or a retention.
+    /// Takes or deletes a snapshot, or sets a quota or a retention. A quota whose history allowance would
+    /// delete history fails with [`NEEDS_FORCE`](crate::history::NEEDS_FORCE).
     pub async fn change_tree(&self, change: tree_change::Op) -> FsResult<()> {
         let fs = self.fs.clone();
         let ino = self.ino();
         to_completion(async move { fs.client.change_tree(&fs.cred, ino, change).await.map(drop) }).await
+    }
+
+    /// Sets its quota, even if a lower history allowance deletes history.
+    pub async fn force_quota(&self, quota: Quota) -> FsResult<()> {
+        let fs = self.fs.clone();
+        let ino = self.ino();
+        to_completion(async move { fs.client.force_quota(&fs.cred, ino, Account::All, quota, None).await })
+            .await
     }
 
     /// Its usage, or the quotas at and below it.

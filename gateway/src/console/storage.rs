@@ -2,12 +2,14 @@
 
 use super::api::Api;
 use super::files::{Node, Walk, at, is_shown};
+use super::history::needs_force;
 use super::messages::{Form, Json, PathRequest, Reply, text};
 use super::request::{Seconds, Size, request};
 use super::user::User;
 use crate::files::join;
 use crate::http::{self, Failure, Field};
 use crate::sorted_dirs::PARALLEL;
+use dfs_client::history::NEEDS_FORCE;
 use dfs_client::v1::tree_change::Op;
 use dfs_client::v1::tree_query::Topic;
 use dfs_client::v1::{ErasurePolicy, Quota, SetAttr, SetTrash, TreeUsage};
@@ -91,13 +93,22 @@ request! {
         bytes: Field<Size>,
         /// The number of files and folders. Empty: no limit.
         files: Field<u64>,
+        /// Sets it even if a lower history allowance deletes trash or versions. Otherwise that gets status 428.
+        force: bool,
     }
 }
 
 pub async fn set_quota(user: User, Form(request): Form<QuotaRequest>) -> Reply {
     let quota = Quota { bytes: request.bytes?.map(|Size(bytes)| bytes), files: request.files? };
-    user.managed_inode(&request.path).await?.change_tree(Op::SetQuota(quota)).await?;
-    Ok(Json(()))
+    let dir = user.managed_inode(&request.path).await?;
+
+    let outcome =
+        if request.force { dir.force_quota(quota).await } else { dir.change_tree(Op::SetQuota(quota)).await };
+    match outcome {
+        Ok(()) => Ok(Json(())),
+        Err(error) if error.code == NEEDS_FORCE => Err(needs_force(&error.message)),
+        Err(error) => Err(error.into()),
+    }
 }
 
 request! {

@@ -45,6 +45,25 @@ def test_a_delete_promises_no_undo_that_would_lack_files(site, home, own, gap):
         site.dfs("quota", "rm", "/", "--user", 1001, check=False)
 
 
+def test_a_lower_quota_asks_before_it_deletes_history(site, home, page):
+    path = f"/{home.name}"
+    site.dfs("quota", "set", path, "--bytes", "1GiB")
+    write_synced(home / "file", bytes(2 * MIB))
+    site.dfs("rm", f"{path}/file")
+    wait_for("it is charged", lambda: site.json("quota", "ls", path)[0]["history_bytes"])
+
+    page.goto(f"/#storage{path}")
+    click(page, "Set this folder's quota")
+    page.get_by_label("Size").fill("1MiB")
+    click(page.get_by_role("dialog"), "Save")
+    question = page.get_by_role("dialog", name="Save anyway?")
+    expect(question).to_contain_text("room for 1 MiB of 2 MiB")
+    assert site.json("du", path)["quota_bytes"] == 1 << 30
+
+    click(question, "Save anyway")
+    wait_for("the quota is set", lambda: site.json("du", path)["quota_bytes"] == MIB)
+
+
 def test_a_running_action_cannot_be_cancelled(home, own):
     plant(home, "file")
     own.reload()
@@ -105,7 +124,7 @@ def test_an_alert_that_protects_history_beyond_its_allowance_is_cleared_only_by_
 
     [alert] = wait_for("an alert is raised", alerts)
     assert "alert" in refusal(admin, "POST", "empty-trash", path=f"/{home.name}")
-    site.dfs("quota", "set", f"/{home.name}", "--history-rows", 1)
+    site.dfs("quota", "set", f"/{home.name}", "--history-rows", 1, "--force")
     assert admin.api("POST", "clear-alert", id=alert["id"]).status == 428
     ok(admin, "POST", "clear-alert", id=alert["id"], force="true")
     assert alerts() == []

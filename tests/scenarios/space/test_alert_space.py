@@ -71,7 +71,7 @@ def test_protected_trash_beyond_the_allowance_stays_and_no_more_is_protected(sta
     cluster.wait_for("the trash is protected", lambda: protected(cluster))
     kept = cluster.trash()
 
-    cluster.dfs("quota", "set", "/tenant", *group, "--history-rows", 2)
+    cluster.dfs("quota", "set", "/tenant", *group, "--history-rows", 2, "--force")
     cluster.dfs(*tenant, "rm", "-r", "/second")
     cluster.wait_logged("master-1", "alerts protect no more")
     cluster.wait_for("the later files are gone", lambda: cluster.trash() == [*kept, "/tenant/second"])

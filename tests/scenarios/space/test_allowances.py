@@ -53,7 +53,7 @@ def test_trash_that_an_alert_protects_stays_beyond_the_allowance(start):
     cluster.dfs("rm", *old)
     cluster.wait_shown("alerts are open")
 
-    cluster.dfs("quota", "set", "/tenant", "--history-rows", "2")
+    cluster.dfs("quota", "set", "/tenant", "--history-rows", "2", "--force")
     cluster.discard("/tenant/new", 0)
     cluster.wait_for("only the new file goes", lambda: sorted(cluster.trash()) == old)
 
@@ -75,11 +75,27 @@ def test_a_restore_needs_force_if_the_allowance_cannot_keep_the_newer_files(star
 
     cluster.put("/tenant/work/empty", 0)
     for size, rows in (("1GiB", 1), ("1MiB", 1000)):
-        cluster.dfs("quota", "set", "/tenant", "--history", size, "--history-rows", rows)
+        cluster.dfs("quota", "set", "/tenant", "--history", size, "--history-rows", rows, "--force")
         cluster.refused(1, "so files would be deleted", "snapshot", "restore", "/tenant/work", "empty")
 
     cluster.dfs("rm", "/tenant/work/new")
     assert "allowance" not in restore("--force")
+
+
+def test_a_lower_quota_needs_force_if_it_deletes_history(start):
+    cluster = start()
+    cluster.dfs("mkdir", "/tenant")
+    cluster.dfs("quota", "set", "/tenant", "--bytes", "1GiB")
+    cluster.discard("/tenant/old", 2)
+    cluster.wait_for("it is charged", lambda: cluster.json("quota", "ls")[0]["history_bytes"])
+
+    cluster.dfs("quota", "set", "/tenant", "--bytes", "3MiB")
+    for lower in (["--bytes", "1MiB"], ["--history", "1MiB"], ["--history-rows", 0]):
+        cluster.refused(1, "deleted for good; confirm with --force", "quota", "set", "/tenant", *lower)
+    assert (cluster.json("quota", "ls")[0]["quota_bytes"], list(cluster.trash())) == (3 << 20, ["/tenant/old"])
+
+    cluster.dfs("quota", "set", "/tenant", "--bytes", "1MiB", "--force")
+    cluster.wait_for("it is deleted", lambda: not cluster.trash())
 
 
 def test_dfs_df_shows_the_quota_of_the_root(start):

@@ -1,5 +1,6 @@
 //! The leader's checks of mutations that the permissions allow, but that would harm others: a policy out of
-//! bounds, a hard link to another user's file, and the deletion of what an alert protects.
+//! bounds, a hard link to another user's file, and the deletion of history that an alert protects or that
+//! nobody has asked for.
 //!
 //! They depend on settings and roles, which the state machine does not know, and so hold at every level.
 
@@ -12,8 +13,10 @@ use crate::state::audit::paths;
 use crate::state::audit::protection::Protected;
 use crate::state::forms::tiers;
 use crate::state::kv::Tx;
+use crate::state::room::{self, Surplus};
 use crate::state::{self, snapshots, storage_policy};
 use dfs_proto::tree::PURGE_MAX;
+use dfs_proto::units::format_bytes;
 use dfs_proto::v1::mutation::Op;
 use dfs_proto::v1::{self, Attr, Cred, ErrorCode, TrashKeys, tree_change};
 use dfs_proto::{FsError, FsResult, InodeNo};
@@ -30,6 +33,9 @@ impl Confinement<'_> {
     /// Refuses a mutation, or removes parts of it. Call it once conflicting leases are recalled.
     pub fn safeguard(&self, op: &mut Op, cred: &Cred, is_async: bool) -> FsResult<()> {
         self.check_unlogged_skip(op)?;
+        if let Op::Tree(change) = op {
+            self.check_quota(change, cred)?;
+        }
 
         let is_confined = self.rule.restricts_reads;
         match op {
@@ -65,6 +71,26 @@ impl Confinement<'_> {
             }
             _ => Ok(()),
         }
+    }
+
+    /// A lower quota lowers its history allowance, and what exceeds that is deleted at once.
+    fn check_quota(&self, change: &v1::TreeChange, cred: &Cred) -> FsResult<()> {
+        let Some(tree_change::Op::SetQuota(quota)) = change.op else { return Ok(()) };
+        if change.force || change.restores_settings() {
+            return Ok(());
+        }
+
+        let surplus = room::surplus_after(&*self.namespace.kv(), (cred, self.rule.root()), change, quota);
+        let (held, limit) = match read(surplus)? {
+            Some(Surplus::Bytes { held, limit }) => (format_bytes(held), format_bytes(limit)),
+            Some(Surplus::Rows { held, limit }) => (format!("{held} rows"), limit.to_string()),
+            None => return Ok(()),
+        };
+        let text = format!(
+            "the history allowance would have room for {limit} of {held}, so trash and versions would be \
+             deleted for good"
+        );
+        Err(FsError::new(ErrorCode::ErrorConflict, text))
     }
 
     /// A full disk can keep a skip of the time out of the log, and the state machine would end locks early (I20).

@@ -1,17 +1,19 @@
 //! What history can keep: the questions that precede an action which would otherwise destroy data.
 
 use crate::context::find_dentry;
-use crate::kv::{Kv, Tx};
+use crate::kv::{Kv, Tx, at_one_moment};
 use crate::ops::history::trim;
 use crate::permissions::{self, EXEC, WRITE};
-use crate::rows::{Inode, OpResult};
-use crate::usage::allowance::{is_exceeded, keys, payer_of, read, usage};
-use crate::usage::{Directories, report};
+use crate::rows::{Inode, OpResult, answered};
+use crate::usage::allowance::{following, is_exceeded, keys, payer_of, read, usage};
+use crate::usage::{Directories, owner_quotas, policy, report};
 use dfs_proto::InodeNo;
 use dfs_proto::posix::dir_cookie;
+use dfs_proto::quota::Account;
 use dfs_proto::v1::history_room::Fit;
 use dfs_proto::v1::{
-    AlertsRow, AllowanceUsage, Cred, ErrorCode, HistoryAccount, HistoryLimits, HistoryRoom, TreeQuery,
+    AlertsRow, AllowanceRow, AllowanceUsage, Cred, ErrorCode, HistoryAccount, HistoryLimits, HistoryRoom,
+    Quota, TreeChange, TreeQuery,
 };
 use std::io;
 
@@ -104,9 +106,71 @@ pub fn is_lacking_without(kv: &dyn Kv, all: &AlertsRow, alert: u64) -> io::Resul
     Ok(false)
 }
 
+/// The history that an account holds beyond a lower limit.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Surplus {
+    Bytes { held: u64, limit: u64 },
+    Rows { held: u64, limit: u64 },
+}
+
+/// None: the new limits delete nothing that the old ones keep.
+fn surplus(old: &AllowanceRow, new: HistoryLimits) -> Option<Surplus> {
+    if old.rows <= old.pinned_rows {
+        return None;
+    }
+
+    let limits = old.limits.unwrap_or_default();
+    if let Some(limit) = new.bytes
+        && limit < old.bytes.min(limits.bytes.unwrap_or(u64::MAX))
+    {
+        return Some(Surplus::Bytes { held: old.bytes, limit });
+    }
+    if let Some(limit) = new.rows
+        && limit < old.rows.min(limits.rows.unwrap_or(u64::MAX))
+    {
+        return Some(Surplus::Rows { held: old.rows, limit });
+    }
+    None
+}
+
+/// What a change of a quota would delete. None also if the state machine will refuse it.
+///
+/// # Errors
+/// The store's.
+pub fn surplus_after(
+    kv: &dyn Kv,
+    (cred, root): (&Cred, InodeNo),
+    change: &TreeChange,
+    quota: Quota,
+) -> io::Result<Option<Surplus>> {
+    let judge = |tx: &Tx<'_>| -> OpResult<Option<Surplus>> {
+        let dir = InodeNo(change.ino);
+        policy::require_quota_setter(tx, (cred, root), &tx.inode(dir)?)?;
+        let account = Account::from_number(change.account).ok_or(ErrorCode::ErrorInvalid)?;
+        let had_quota = owner_quotas::get(tx, dir, &crate::usage::row(tx, dir)?, account)?.is_some();
+
+        let old = read(tx, HistoryAccount { dir: change.ino, subject: change.account })?;
+        let quota = Some(quota).filter(|quota| *quota != Quota::default());
+        let new = following(old, root, had_quota, quota, change.allowance)?;
+        Ok(new.and_then(|new| surplus(&old, new.limits?)))
+    };
+    Ok(answered(at_one_moment(kv, |kv| judge(&Tx::new(kv))))?.unwrap_or(None))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_lower_limit_that_history_exceeds_deletes_any() {
+        let limits = |bytes, rows| HistoryLimits { bytes: Some(bytes), rows: Some(rows) };
+        let old = AllowanceRow { limits: Some(limits(10, 5)), bytes: 6, rows: 7, ..AllowanceRow::default() };
+
+        assert_eq!(surplus(&old, limits(6, 5)), None);
+        assert_eq!(surplus(&old, limits(5, 5)), Some(Surplus::Bytes { held: 6, limit: 5 }));
+        assert_eq!(surplus(&old, limits(6, 4)), Some(Surplus::Rows { held: 7, limit: 4 }));
+        assert_eq!(surplus(&AllowanceRow { pinned_rows: 7, ..old }, limits(0, 0)), None);
+    }
 
     #[test]
     fn files_displace_older_history_before_they_are_lost_themselves() {
