@@ -63,7 +63,7 @@ pub struct Args {
     #[arg(long, value_name = "N", value_parser = arguments::keep_count())]
     versions: Option<u32>,
     /// How long files that are removed below a directory stay in the trash, such as 7d; `off`; `default`: as
-    /// its parent directory
+    /// its parent directory, or for / as the masters' `trash_s`
     #[arg(long, value_name = "TIME", value_parser = parse_trash)]
     trash: Option<SetTrash>,
     /// Whether the audit log also records the opens of files below a directory; only for root

@@ -19,7 +19,7 @@ use dfs_proto::v1::{self, system, system_answer, tree_step};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use schedule::change_snapshots;
+pub use schedule::change_tree;
 
 /// The longest pause between two steps of a job.
 const REST_MAX: Duration = Duration::from_millis(100);

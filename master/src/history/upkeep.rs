@@ -1,12 +1,14 @@
-//! The job that counts usage after an upgrade or a repair, and releases the history of deleted snapshots.
+//! The job that counts usage after an upgrade or a repair, and releases the history of deleted snapshots. After the
+//! first count of a cluster from below level 4, it turns the trash on.
 
-use super::propose_step;
+use super::{change_tree, propose_step};
 use crate::leader::LeaderResult;
 use crate::leader::job::{PeriodicJob, Progress, Total};
 use crate::namespace::state::Namespace;
 use crate::state::release;
-use crate::state::usage::recount;
-use dfs_proto::v1::{self, tree_step};
+use crate::state::usage::{self, recount};
+use dfs_proto::InodeNo;
+use dfs_proto::v1::{self, SetTrash, tree_change, tree_step};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,8 +29,13 @@ impl PeriodicJob for Upkeep {
     async fn pass(&mut self) -> LeaderResult {
         let namespace = &*self.0;
         loop {
-            let cluster = namespace.leader.master.cluster()?;
-            if recount::is_pending(&*namespace.kv(), &cluster)? {
+            let master = &namespace.leader.master;
+            let cluster = master.cluster()?;
+            // A full disk refuses that change, and must not hold up the release.
+            if usage::awaits_trash(&*namespace.kv(), &master.tree())? && master.node.has_disk_space() {
+                let default = SetTrash { seconds: Some(master.settings.trash.as_secs()) };
+                change_tree(&self.0, InodeNo::ROOT, tree_change::Op::SetTrash(default)).await?;
+            } else if recount::is_pending(&*namespace.kv(), &cluster)? {
                 propose_step(namespace, tree_step::Op::CountUsage(v1::CountUsage {})).await?;
                 COUNTING.add(1);
             } else if release::is_pending(&*namespace.kv())? {

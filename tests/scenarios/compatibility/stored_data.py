@@ -67,13 +67,16 @@ def verify_history(cluster):
 
 
 def start_history(cluster, tree):
-    """After the upgrade, the counters include old files, the trash is off, and a snapshot can be taken."""
+    """After the upgrade, the counters include old files, and a snapshot can be taken."""
+    # The fixtures from level 4 on have turned the trash off, and the others get the default.
+    trash_s = 0 if "./history" in tree else 86400
+    cluster.wait_for("the trash has its retention", lambda: cluster.json("du", "/")["trash_s"] == trash_s)
     usage = json.loads(cluster.dfs("du", "--json", "/").stdout)
     sizes = [entry["size"] for entry in tree.values() if entry["mode"][0] == "-"]
     assert (usage["bytes"], usage["files"] + usage["directories"] + 1, usage["trash_s"]) == (
         sum(sizes),
         len(tree),
-        0,
+        trash_s,
     ), usage
     cluster.dfs("set", "--trash", "1h", "/")
     cluster.dfs("snapshot", "create", "/", "upgraded")

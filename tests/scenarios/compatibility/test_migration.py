@@ -96,6 +96,23 @@ def test_its_backup_restores_files_that_were_removed_afterwards(sandbox, name):
     manifest.compare(tree, manifest.describe(cluster.mount("reader")))
 
 
+def test_a_cluster_from_below_level_4_gets_the_default_trash(sandbox):
+    cluster, _ = unpack(sandbox, "level-3")
+    cluster.up()
+    cluster.wait_for("the trash is on", lambda: cluster.json("du", "/")["trash_s"] == 86400)
+    cluster.dfs("put", "-", "/removed", input="kept")
+    cluster.dfs("rm", "/removed")
+    assert [entry["path"] for entry in cluster.json("trash", "ls")] == ["/removed"]
+
+    cluster.dfs("set", "--trash", "off", "/")
+    cluster.restart(*cluster.masters)
+    cluster.wait_ready()
+    assert cluster.json("du", "/")["trash_s"] == 0
+
+    cluster.dfs("set", "--trash", "default", "/")
+    assert cluster.json("du", "/")["trash_s"] == 86400
+
+
 def test_no_new_cluster_begins_below_level_7(sandbox):
     cluster = Cluster(sandbox, chunkds=0, settings={"initial_level": 1}).up()
     assert (cluster.status()["level"], backups(cluster)) == (7, [])

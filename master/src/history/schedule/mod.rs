@@ -3,4 +3,4 @@
 mod plan;
 mod run;
 
-pub use run::{Scheduler, change_snapshots};
+pub use run::{Scheduler, change_tree};

@@ -97,7 +97,7 @@ async fn run_schedule(
         }
 
         let total = if matches!(op, Op::DeleteSnapshot(_)) { DELETED } else { TAKEN };
-        if let Err(error) = change_snapshots(namespace, dir, op).await {
+        if let Err(error) = change_tree(namespace, dir, op).await {
             let error = error.into_failure()?;
             tracing::warn!(%dir, %error, "a snapshot schedule failed and will be retried");
             record_error(format_args!("the schedule of directory inode {dir}"), &error);
@@ -129,9 +129,10 @@ fn must_stay(
     Ok(is_protected || Author::of(snapshot).outranks(&tx, scope)?)
 }
 
-/// Takes or deletes a snapshot on behalf of the cluster.
-pub async fn change_snapshots(namespace: &Arc<Namespace>, dir: InodeNo, op: Op) -> LeaderResult {
-    let _barrier = Barrier::raise(namespace, dir, &op).await?;
+/// Takes or deletes a snapshot, or changes a setting, on behalf of the cluster.
+pub async fn change_tree(namespace: &Arc<Namespace>, dir: InodeNo, op: Op) -> LeaderResult {
+    let _barrier =
+        if Barrier::is_needed(&op) { Some(Barrier::raise(namespace, dir, &op).await?) } else { None };
 
     let body = Some(command::Body::Mutation(v1::Mutation { op: Some(op.on(dir)) }));
     let actor = namespace.leader.master.settings.audit.enabled.then(v1::Actor::default);

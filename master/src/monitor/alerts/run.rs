@@ -2,7 +2,7 @@
 
 use super::plan::{self, Incident};
 use super::survey::Survey;
-use crate::history::change_snapshots;
+use crate::history::change_tree;
 use crate::leader::job::{PeriodicJob, Progress, Total};
 use crate::leader::{LeaderError, LeaderResult};
 use crate::monitor::Monitor;
@@ -139,8 +139,7 @@ impl Monitor {
         let create =
             tree_change::Op::CreateSnapshot(v1::CreateSnapshot { name, locked_until, ..Default::default() });
 
-        let result =
-            ignore_code(ErrorCode::ErrorExists, change_snapshots(&self.namespace, dir, create).await);
+        let result = ignore_code(ErrorCode::ErrorExists, change_tree(&self.namespace, dir, create).await);
         // An earlier leader may have taken it before the directory was removed.
         let is_taken = result.is_ok() || self.snapshots_of(alert)?.iter().any(|row| row.root == dir.get());
         ignore_code(ErrorCode::ErrorNotFound, ignore_code(ErrorCode::ErrorStale, result))?;
@@ -164,7 +163,7 @@ impl Monitor {
         for snapshot in self.snapshots_of(alert)? {
             if plan::owns_snapshot(alert, &snapshot) {
                 let delete = tree_change::Op::DeleteSnapshot(snapshot.name);
-                change_snapshots(&self.namespace, InodeNo(snapshot.owner), delete).await?;
+                change_tree(&self.namespace, InodeNo(snapshot.owner), delete).await?;
                 DELETED.add(1);
             }
         }

@@ -35,6 +35,7 @@ impl Confinement<'_> {
         self.check_unlogged_skip(op)?;
         if let Op::Tree(change) = op {
             self.check_quota(change, cred)?;
+            self.check_root_trash(change)?;
         }
 
         let is_confined = self.rule.restricts_reads;
@@ -91,6 +92,24 @@ impl Confinement<'_> {
              deleted for good"
         );
         Err(FsError::new(ErrorCode::ErrorConflict, text))
+    }
+
+    /// The root has no parent to inherit a retention from, so its default is the setting `trash_s`.
+    fn check_root_trash(&self, change: &mut v1::TreeChange) -> FsResult<()> {
+        let Some(tree_change::Op::SetTrash(trash)) = &mut change.op else { return Ok(()) };
+        if InodeNo(change.ino) != InodeNo::ROOT {
+            return Ok(());
+        }
+
+        // The leader is about to set that default, which would overwrite this retention.
+        let master = &self.namespace.leader.master;
+        let tree = master.tree();
+        if !tree.ready || read(state::usage::awaits_trash(&*self.namespace.kv(), &tree))? {
+            return Err(state::usage::still_counting());
+        }
+
+        trash.seconds = trash.seconds.or(Some(master.settings.trash.as_secs()));
+        Ok(())
     }
 
     /// A full disk can keep a skip of the time out of the log, and the state machine would end locks early (I20).

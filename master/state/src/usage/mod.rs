@@ -26,7 +26,7 @@ pub use limits::{
 pub(super) use totals::{Totals, Weight};
 
 use super::keys::{self, tag};
-use super::kv::Tx;
+use super::kv::{Kv, Tx};
 use super::rows::number;
 use dfs_proto::v1::{DirectoryRow, ErrorCode, TreeState};
 use dfs_proto::{FsError, InodeNo};
@@ -44,7 +44,9 @@ pub(super) fn row(tx: &Tx<'_>, dir: InodeNo) -> io::Result<DirectoryRow> {
     Ok(tx.row(&key(dir))?.unwrap_or_default())
 }
 
-pub(super) fn still_counting() -> FsError {
+/// The refusal of what needs complete counters.
+#[must_use]
+pub fn still_counting() -> FsError {
     FsError::new(
         ErrorCode::ErrorBusy,
         "the masters are still counting the cluster's files: repeat the command later",
@@ -53,6 +55,14 @@ pub(super) fn still_counting() -> FsError {
 
 fn require_owner_counters(tree: &TreeState) -> Result<(), FsError> {
     if tree.ledger == 0 { Err(still_counting()) } else { Ok(()) }
+}
+
+/// Whether the root can get a trash retention, and has none: a cluster from below level 4 begins without one.
+///
+/// # Errors
+/// The store's.
+pub fn awaits_trash(kv: &dyn Kv, tree: &TreeState) -> io::Result<bool> {
+    Ok(tree.ready && row(&Tx::new(kv), InodeNo::ROOT)?.trash_s.is_none())
 }
 
 /// A page of the directories after `after` that have a quota or a schedule.
