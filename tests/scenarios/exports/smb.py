@@ -29,15 +29,16 @@ class Samba(Exporter):
     port = 445
     state = ["/var/lib/samba", "/var/cache/samba", "/var/log/samba"]
 
-    def __init__(self, sandbox):
+    def __init__(self, sandbox, *options):
         super().__init__(sandbox)
+        self.options = options
         os.makedirs("/var/lib/samba/private", exist_ok=True)
         os.makedirs("/run/samba", exist_ok=True)
         run("smbpasswd", "-c", self.config, "-s", "-a", USER, input=f"{PASSWORD}\n" * 2)
 
     def command(self):
         for_tests = ["--option=guest ok=yes", "--option=interfaces=127.0.0.1/8", "--debug-stdout"]
-        return ["smbd", "--foreground", "--no-process-group", "-s", self.config, *for_tests]
+        return ["smbd", "--foreground", "--no-process-group", "-s", self.config, *for_tests, *self.options]
 
     def client(self, commands, check=True):
         options = ["-s", self.config, f"-U{USER}%{PASSWORD}", "--timeout", PATIENCE, "-c", commands]

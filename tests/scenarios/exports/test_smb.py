@@ -18,12 +18,18 @@ pytestmark = pytest.mark.needs("smbd", "smbclient")
 
 @pytest.fixture
 def samba(sandbox):
-    return Samba(sandbox).start_server()
+    """It also admits `OpenFile`, which cannot encrypt."""
+    return Samba(sandbox, "--option=server smb encrypt=desired").start_server()
 
 
-def test_a_client_that_does_not_ask_gets_encryption(samba):
-    client = run("smbclient", "//127.0.0.1/share", f"-U{USER}%{PASSWORD}", "--debuglevel=5", "-c", "ls")
+def test_every_client_gets_encryption_or_is_refused(sandbox):
+    Samba(sandbox).start_server()
+    command = ["smbclient", "//127.0.0.1/share", f"-U{USER}%{PASSWORD}", "-c", "ls"]
+    client = run(*command, "--debuglevel=5")
     assert "Decrypted SMB2 message" in client.stderr + client.stdout
+
+    old = run(*command, "--max-protocol=SMB2_10", check=False)
+    assert old.returncode == 1 and "NT_STATUS_ACCESS_DENIED" in old.stderr + old.stdout, old
 
 
 def test_data_is_right_in_both_directions(samba):
