@@ -290,13 +290,23 @@ def open_directories(fixture):
         stored_mirrors.promote(cluster)
 
 
+def restore_beside_daemons(cluster, *source):
+    """Starts the chunk daemons, restores the master, and starts it."""
+    cluster.start(*cluster.chunkds)
+    for name in cluster.chunkds:
+        cluster.wait_logged(name, "chunk daemon started")
+
+    cluster.run("dfs-master", "restore", "--config", cluster.config("master-1"), *source)
+    cluster.start("master-1")
+    cluster.wait_ready()
+
+
 def restore_backup(fixture):
     cluster = fixture.cluster(1)
     tree = fixture.tree
     for data in glob.glob(f"{cluster.home}/data/master-*"):
         shutil.rmtree(data)
-    cluster.run("dfs-master", "restore", "--config", cluster.config("master-1"), f"{cluster.home}/backup")
-    cluster.up()
+    restore_beside_daemons(cluster, f"{cluster.home}/backup")
 
     verify(cluster, tree)
     if secure_settings(cluster.home):
@@ -324,8 +334,7 @@ def restore_from_bucket(fixture):
     cluster = fixture.cluster(1)
     tree = fixture.tree
     shutil.rmtree(cluster.data("master-1"))
-    cluster.run("dfs-master", "restore", "--config", cluster.config("master-1"), URL, *fixture.bucket.options)
-    cluster.start(*cluster.masters, *cluster.chunkds)
+    restore_beside_daemons(cluster, URL, *fixture.bucket.options)
     for name in cluster.chunkds:
         cluster.wait_ready()
         cluster.kill(name)

@@ -50,7 +50,7 @@ struct Tally {
 
 /// The result of the check.
 pub struct Verdict {
-    /// Daemons have answered, and some chunks are on none of them.
+    /// Some chunks were not found, whether or not their daemons have answered.
     pub is_incomplete: bool,
     pub text: String,
 }
@@ -69,9 +69,7 @@ pub async fn run(
         pages = rest;
     }
 
-    // The daemons may be started after the restore. While all are down, nothing is known.
-    let are_all_down = daemons.is_empty() && tally.silent_daemons > 0 && tally.not_found == tally.chunks;
-    Ok(Verdict { is_incomplete: tally.not_found > 0 && !are_all_down, text: tally.describe() })
+    Ok(Verdict { is_incomplete: tally.not_found > 0, text: tally.describe() })
 }
 
 impl Tally {
