@@ -8,7 +8,6 @@ pub mod requests;
 mod retention;
 mod top;
 pub mod trends;
-mod volume_deletions;
 
 use crate::leader::LeaderResult;
 use crate::leader::context::MasterContext;

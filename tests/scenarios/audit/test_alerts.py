@@ -113,16 +113,13 @@ def test_an_alert_can_make_an_identity_read_only(cluster, top):
     cluster.dfs(*machine, "mkdir", "/allowed")
 
 
-def test_only_the_deletion_of_a_marked_volume_raises_no_alert(cluster, top):
+def test_an_admin_that_acts_like_the_csi_controller_raises_an_alert(cluster, top):
     reconfigure(cluster, {"audit.new_file_s": 0})
     for name in ("deleting", "volumes"):
         (top / name).mkdir()
-    for name in ("marked", "other"):
-        populate(top / "volumes" / name, LIMIT)
+    populate(top / "volumes/marked", LIMIT)
 
-    driver = identity(cluster, "driver", "--admin")
+    driver = identity(cluster, "csi-controller", "--admin")
     cluster.dfs(*driver, "append", "-", "/work/deleting/marked", input="")
     cluster.dfs(*driver, "rm", "-r", "/work/volumes/marked")
-    cluster.dfs(*identity(cluster, "csi-controller-2"), "rm", "-r", "/work/volumes/other")
-    assert alert(cluster, "mass_change")["identity"] == "csi-controller-2"
-    assert len(cluster.json("alerts")) == 1
+    assert alert(cluster, "mass_change")["identity"] == "csi-controller"

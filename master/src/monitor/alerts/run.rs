@@ -7,15 +7,13 @@ use crate::leader::job::{PeriodicJob, Progress, Total};
 use crate::leader::{LeaderError, LeaderResult};
 use crate::monitor::Monitor;
 use crate::monitor::detector::{Detection, Detector, WINDOW_MS};
-use crate::monitor::volume_deletions::VolumeDeletions;
+use crate::state::alert_snapshots;
 use crate::state::audit::read;
 use crate::state::kv::{Tx, at_one_moment};
-use crate::state::{access, alert_snapshots};
 use dfs_proto::monitor::{alerts, chain};
 use dfs_proto::v1::alert::Rule;
 use dfs_proto::v1::{self, Alert, AlertsRow, ErrorCode, Timestamp, audit_step, tree_change};
 use dfs_proto::{FsError, InodeNo};
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -175,19 +173,13 @@ impl Monitor {
 pub struct IntrusionDetection {
     monitor: Arc<Monitor>,
     detector: Detector,
-    deletions: VolumeDeletions,
     /// The next record. None: the first pass has yet to find it.
     cursor: Option<u64>,
 }
 
 impl IntrusionDetection {
     pub fn new(monitor: Arc<Monitor>) -> Self {
-        Self {
-            detector: Detector::new(monitor.master.settings.audit),
-            deletions: VolumeDeletions::new(),
-            monitor,
-            cursor: None,
-        }
+        Self { detector: Detector::new(monitor.master.settings.audit), monitor, cursor: None }
     }
 }
 
@@ -206,7 +198,7 @@ impl PeriodicJob for IntrusionDetection {
 }
 
 async fn examine(job: &mut IntrusionDetection) -> LeaderResult {
-    let IntrusionDetection { monitor, detector, deletions, cursor } = job;
+    let IntrusionDetection { monitor, detector, cursor } = job;
     monitor.refresh()?;
     let kv = monitor.namespace.kv();
     let cursor = match cursor {
@@ -216,25 +208,13 @@ async fn examine(job: &mut IntrusionDetection) -> LeaderResult {
         ),
     };
 
-    // Few passes need the identities.
-    let mut identities = None;
-    let mut is_admin = |name: &str| {
-        if identities.is_none() {
-            identities = Some(access::identities(&*kv)?);
-        }
-        let mut active = identities.iter().flatten().filter(|row| row.is_active(monitor.now_ms()));
-        io::Result::Ok(active.any(|row| row.name == name && row.role() == v1::Role::Admin))
-    };
-
     let end = read::state(&*kv)?.next;
     while *cursor < end {
         let page = read::page(&*kv, *cursor)?;
         // `dfs fsck` and `dfs audit verify` report a corrupt block.
         for block in page.blocks.iter().flat_map(|block| chain::decode(block)).collect::<Vec<_>>() {
             for record in &block.records {
-                if !deletions.explain(record, &mut is_admin)?
-                    && let Some(detection) = detector.examine(block.time_ms, record)
-                {
+                if let Some(detection) = detector.examine(block.time_ms, record) {
                     monitor.raise(detection, block.first).await?;
                 }
             }
