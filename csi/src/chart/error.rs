@@ -20,6 +20,8 @@ pub enum Error {
     IncompleteSecret { secret: String, key: &'static str },
     #[error("the Secret {0} is missing although the cluster has credentials: restore it from your copy")]
     LostKeys(String),
+    #[error("cannot create the gateway's certificate: {0}")]
+    Certificate(#[from] rcgen::Error),
     /// The error line of another program.
     #[error("{0}")]
     Program(String),

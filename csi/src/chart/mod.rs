@@ -1,6 +1,7 @@
 //! The Jobs of the Helm chart (`docs/operations/helm.md`). They run in a pod, beside the other programs.
 
 pub mod api;
+mod certificate;
 pub mod error;
 mod plan;
 mod program;

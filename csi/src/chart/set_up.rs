@@ -5,7 +5,7 @@
 
 use super::api::{Api, Secret};
 use super::error::{Error, Result};
-use super::program;
+use super::{certificate, program};
 use crate::controller::CREDENTIALS;
 use crate::error::unless;
 use dfs_client::v1::{IdentityRow, Role};
@@ -28,6 +28,9 @@ pub struct Options {
     /// Also create the gateway's credential
     #[arg(long)]
     gateway: bool,
+    /// Also create a TLS certificate for the gateway, with this host name; may be repeated
+    #[arg(long, value_name = "NAME")]
+    gateway_host: Vec<String>,
 }
 
 struct SetUp<'a> {
@@ -60,6 +63,14 @@ impl SetUp<'_> {
         let new_key = || hex::encode(rand::random::<[u8; 32]>());
         let data = [(CLUSTER_KEY, new_key()), (WRAPPING_KEY, new_key()), (BOOTSTRAP, "true".to_owned())];
         self.api.create_secret(&name, data.into()).await
+    }
+
+    async fn ensure_certificate(&self, hosts: &[String]) -> Result<()> {
+        let name = self.name("gateway-tls");
+        if self.api.secret(&name).await?.is_none() {
+            self.api.create_secret(&name, certificate::issue(hosts)?).await?;
+        }
+        Ok(())
     }
 
     async fn ensure_credential(
@@ -118,6 +129,10 @@ async fn issue_for_nodes(config: &ClientConfig, directory: &str, name: String) -
 pub async fn run(options: &Options, directory: &str) -> Result<()> {
     let scratch = tempfile::tempdir()?;
     let job = SetUp { api: Api::of_this_pod()?, prefix: &options.prefix, scratch: scratch.path() };
+
+    if !options.gateway_host.is_empty() {
+        job.ensure_certificate(&options.gateway_host).await?;
+    }
 
     let keys = job.ensure_keys().await?;
     let own = job.ensure_credential("admin", |name| job.issue_from_keys(&keys, name, "admin")).await?;

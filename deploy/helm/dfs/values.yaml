@@ -116,8 +116,10 @@ cluster:
   gateway:
     # 0: no gateway.
     count: 1
-    # A Secret of type kubernetes.io/tls. Without one the gateway speaks plain HTTP, and only as a ClusterIP.
+    # A Secret of type kubernetes.io/tls. Without one the chart creates a certificate for the ClusterIP's names.
     tlsSecret: ""
+    # No TLS, for a pod network that encrypts by itself. Otherwise secret keys and data cross it in the clear.
+    plainHttp: false
     serviceType: ClusterIP
     # Keys of gateway.toml.
     settings: {}

@@ -62,6 +62,7 @@ def test_each_pod_has_only_its_own_secret():
     own = {(name, f"dfs-{name}") for name in ("node", "chunkd", "gateway")}
     assert secrets(CLUSTER) == own | {
         ("master", "dfs-keys"),
+        ("gateway", "dfs-gateway-tls"),
         ("controller", "dfs-admin"),
         ("roll", "dfs-admin"),
     }
@@ -100,12 +101,22 @@ def test_the_plugin_may_only_read_volumes():
     assert role["rules"] == [{"apiGroups": [""], "resources": ["persistentvolumes"], "verbs": ["get"]}]
 
 
-def test_a_gateway_has_either_a_certificate_or_plain_http():
-    for values, is_plain in [(CLUSTER, True), (f"{CLUSTER},cluster.gateway.tlsSecret=tls", False)]:
-        [container] = pods(values)["gateway"]["containers"]
-        names = {variable["name"] for variable in container["env"]}
-        assert ("DFS_GATEWAY__PLAIN_HTTP" in names) == is_plain
-        assert ("DFS_GATEWAY__TLS_KEY" in names) != is_plain
+@pytest.mark.parametrize(
+    ("values", "secret"),
+    [
+        (CLUSTER, "dfs-gateway-tls"),
+        (f"{CLUSTER},cluster.gateway.tlsSecret=tls", "tls"),
+        (f"{CLUSTER},cluster.gateway.plainHttp=true", None),
+    ],
+)
+def test_a_gateway_has_a_certificate_unless_plain_http_is_chosen(values, secret):
+    [container] = pods(values)["gateway"]["containers"]
+    names = {variable["name"] for variable in container["env"]}
+    assert ("DFS_GATEWAY__PLAIN_HTTP" in names) == (secret is None)
+    assert ("DFS_GATEWAY__TLS_KEY" in names) == (("gateway", secret) in secrets(values)) == (secret is not None)
+
+    [job] = pods(values)["set-up"]["containers"]
+    assert ("--gateway-host=dfs-gateway.default.svc" in job["args"]) == (secret == "dfs-gateway-tls")
 
 
 def test_nothing_ends_a_mounter_before_its_successor_is_ready():
@@ -170,6 +181,7 @@ def test_a_master_accepts_its_settings(tmp_path):
         (f"{CLUSTER},cluster.chunkds.count=2", "must not exceed"),
         (f"{CLUSTER},cluster.masters.settings.bootstrap=true", "the chart decides"),
         (f"{CLUSTER},cluster.gateway.serviceType=NodePort", "tlsSecret"),
+        (f"{CLUSTER},cluster.gateway.tlsSecret=tls,cluster.gateway.plainHttp=true", "not both"),
         (f"{CLUSTER},storageClass.default=true", "cannot store itself"),
         (f"{CLUSTER},driver.directory=/a/b", "directly below"),
         (f"{DRIVER},storageClass.parameters.replica=2", "replica"),

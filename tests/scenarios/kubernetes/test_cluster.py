@@ -1,5 +1,6 @@
 """The chart on a real Kubernetes. The tests share one release, and each leaves it working."""
 
+import base64
 import contextlib
 import json
 import os
@@ -135,7 +136,11 @@ def test_the_cluster_is_secure_and_has_metrics(release):
     for name in ("master", "chunkd", "gateway"):
         address = release.pods(name)[0]["status"]["podIP"]
         assert f"dfs_{name}_" in fetch(f"http://{address}:9700/metrics")[1]
-    assert fetch(f"http://{address}:7301/")[0] == 403
+
+    authority = release.kubectl("get", "secret", "dfs-gateway-tls", "-o", r"jsonpath={.data.ca\.crt}")
+    service = ["--resolve", f"dfs-gateway.dfs.svc:7301:{address}", "https://dfs-gateway.dfs.svc:7301"]
+    trusted = base64.b64decode(authority).decode()
+    assert "AccessDenied" in run("curl", "-sS", "--cacert", "/dev/stdin", *service, input=trusted).stdout
 
 
 def test_two_pods_share_a_volume_and_see_no_other(release):

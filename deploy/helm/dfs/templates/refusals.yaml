@@ -27,6 +27,9 @@
   {{- if and (ne $cluster.gateway.serviceType "ClusterIP") (not $cluster.gateway.tlsSecret) }}
     {{- fail "a gateway that is reachable from outside needs cluster.gateway.tlsSecret" }}
   {{- end }}
+  {{- if and $cluster.gateway.plainHttp $cluster.gateway.tlsSecret }}
+    {{- fail "set either cluster.gateway.plainHttp or cluster.gateway.tlsSecret, not both" }}
+  {{- end }}
 
   {{- range $servers := list "masters" "chunkds" }}
     {{- $name := (get $cluster $servers).storage.className }}

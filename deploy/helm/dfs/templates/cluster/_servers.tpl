@@ -4,6 +4,11 @@
 {{ .Release.Namespace }}.svc.{{ .Values.cluster.domain }}
 {{- end }}
 
+{{/* Not empty if the set-up Job creates the gateway's certificate. */}}
+{{- define "dfs.issuesCertificate" -}}
+{{- with .Values.cluster.gateway }}{{ if and .count (not .tlsSecret) (not .plainHttp) }}true{{ end }}{{ end }}
+{{- end }}
+
 {{/* ROOT COMPONENT NUMBER. A server keeps this name when its pod gets another address. */}}
 {{- define "dfs.host" -}}
 {{- $set := printf "%s-%s" (first .).Release.Name (index . 1) -}}

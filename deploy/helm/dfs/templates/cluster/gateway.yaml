@@ -2,6 +2,7 @@
 {{- $self := list . "gateway" }}
 {{- $values := .Values.cluster.gateway }}
 {{- $ports := dict "console" 7300 "s3" 7301 "webdav" 7302 }}
+{{- $tlsSecret := $values.tlsSecret | default (print .Release.Name "-gateway-tls") }}
 apiVersion: apps/v1
 kind: Deployment
 metadata: {{- include "dfs.metadata" $self | nindent 2 }}
@@ -29,12 +30,11 @@ spec:
             {{- range $name, $port := $ports }}
             - {name: DFS_GATEWAY__{{ upper $name }}, value: "0.0.0.0:{{ $port }}"}
             {{- end }}
-            {{- if $values.tlsSecret }}
+            {{- if $values.plainHttp }}
+            - {name: DFS_GATEWAY__PLAIN_HTTP, value: "true"}
+            {{- else }}
             - {name: DFS_GATEWAY__TLS_CERTIFICATE, value: /etc/dfs/tls/tls.crt}
             - {name: DFS_GATEWAY__TLS_KEY, value: /etc/dfs/tls/tls.key}
-            {{- else }}
-            # Without TLS the Service is a ClusterIP.
-            - {name: DFS_GATEWAY__PLAIN_HTTP, value: "true"}
             {{- end }}
             {{- include "dfs.settingsEnv" (list "gateway" $values.settings) | nindent 12 }}
           ports:
@@ -45,13 +45,13 @@ spec:
           resources: {{ toJson $values.resources }}
           volumeMounts:
             {{- include "dfs.credentialMounts" . | nindent 12 }}
-            {{- if $values.tlsSecret }}
+            {{- if not $values.plainHttp }}
             - {name: tls, mountPath: /etc/dfs/tls, readOnly: true}
             {{- end }}
       volumes:
         {{- include "dfs.credentialVolumes" $self | nindent 8 }}
-        {{- with $values.tlsSecret }}
-        - {name: tls, secret: {secretName: {{ quote . }}, defaultMode: 0440}}
+        {{- if not $values.plainHttp }}
+        - {name: tls, secret: {secretName: {{ quote $tlsSecret }}, defaultMode: 0440}}
         {{- end }}
 ---
 apiVersion: v1

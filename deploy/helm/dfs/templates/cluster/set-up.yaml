@@ -31,6 +31,14 @@ spec:
             {{- if .Values.cluster.gateway.count }}
             - --gateway
             {{- end }}
+            {{- if include "dfs.issuesCertificate" . }}
+            - --gateway-host={{ $name }}-gateway
+            - --gateway-host={{ $name }}-gateway.{{ .Release.Namespace }}
+            - --gateway-host={{ $name }}-gateway.{{ .Release.Namespace }}.svc
+            - --gateway-host={{ $name }}-gateway.{{ include "dfs.domain" . }}
+            # For `kubectl port-forward`.
+            - --gateway-host=localhost
+            {{- end }}
           env: {{- include "dfs.memberEnv" (list . 1) | nindent 12 }}
           resources: {{ toJson .Values.controller.resources }}
           volumeMounts: [{name: tmp, mountPath: /tmp}]
@@ -48,5 +56,8 @@ rules:
   - apiGroups: [""]
     resources: [secrets]
     verbs: [get]
-    resourceNames: [{{ $name }}-admin, {{ $name }}-chunkd, {{ $name }}-gateway, {{ $name }}-node]
+    resourceNames:
+      {{- range list "admin" "chunkd" "gateway" "gateway-tls" "node" }}
+      - {{ $name }}-{{ . }}
+      {{- end }}
 {{- end }}
