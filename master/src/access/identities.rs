@@ -91,6 +91,8 @@ impl AccessControl {
             revoked_ms: 0,
             authorities,
             renewed_ms: 0,
+            grace_served_ms: 0,
+            superseding_ms: 0,
             has_copies: false,
             ..rule
         };
@@ -179,10 +181,8 @@ impl AccessControl {
         let identity = recognise(&self.master, subject, true)?;
         identity_rules::check_not_superseded(&identity, subject, self.now_ms())?;
 
-        let leader = &self.namespace.leader;
-        let elected_ms = self.now_ms().saturating_sub(millis(leader.now().saturating_sub(leader.elected)));
         let level = self.level()?;
-        let noted = |row| identity_rules::note_renewal(row, subject, request, level, elected_ms);
+        let noted = |row| identity_rules::note_renewal(row, subject, request, level);
         if noted(identity.clone()) != identity {
             self.change(|_, changed| {
                 changed.extend(self.identity(subject.id)?.map(noted));

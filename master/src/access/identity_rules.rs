@@ -1,10 +1,10 @@
 //! The decisions about identities, without I/O: who is recognised, added, revoked and renewed.
 
 use super::token_rules;
-use dfs_proto::FeatureLevel;
 use dfs_proto::access::check_name;
 use dfs_proto::limits::PATH_MAX;
 use dfs_proto::v1::{AccessRow, IdentityRow, RenewRequest, Role};
+use dfs_proto::FeatureLevel;
 use dfs_transport::tls::Subject;
 use std::sync::Arc;
 use tonic::{Code, Status};
@@ -179,13 +179,12 @@ pub const fn needs_renewal(subject: &Subject, authorities: u64, lifetime_ms: u64
     subject.is_due(now_ms) || lacks_new_authority || lasts_too_long
 }
 
-/// The row after a holder has said what its credential file has. `elected_ms`: when this term began.
+/// The row after a holder has said what its credential file has.
 pub fn note_renewal(
     mut row: IdentityRow,
     subject: &Subject,
     request: RenewRequest,
     level: FeatureLevel,
-    elected_ms: u64,
 ) -> IdentityRow {
     if request.stored {
         row.authorities = row.authorities.max(subject.authorities);
@@ -195,16 +194,31 @@ pub fn note_renewal(
     }
 
     row.has_copies |= request.is_copy;
-    // A certificate that expired earlier may have done so while the cluster was off. Then no copy could renew.
-    if request.stored && request.replaced_expires_ms > elected_ms {
+    if request.stored && request.has_replaced && !is_in_grace(&row) {
         row.renewed_ms = row.renewed_ms.max(subject.issued_ms);
     }
     row
 }
 
-/// Refuses an expired certificate that was left behind: when it was due, or later, another was renewed.
+/// Whether the other copies of a credential still have time to follow a renewal.
+pub const fn is_in_grace(row: &IdentityRow) -> bool {
+    row.renewed_ms > row.superseding_ms
+}
+
+/// The row after the cluster has served for `served_ms` more of its grace period, which lasts `grace_ms`.
+pub fn count_grace(mut row: IdentityRow, served_ms: u64, grace_ms: u64) -> IdentityRow {
+    row.grace_served_ms += served_ms;
+    if row.grace_served_ms >= grace_ms {
+        row.superseding_ms = row.renewed_ms;
+        row.grace_served_ms = 0;
+    }
+    row
+}
+
+/// Refuses an expired certificate that was left behind: when it was due, or later, another was renewed, and
+/// the grace period of that renewal is over.
 pub fn check_not_superseded(row: &IdentityRow, subject: &Subject, now_ms: u64) -> Result<(), IdentityError> {
-    let is_left_behind = row.renewed_ms > subject.issued_ms && subject.is_due(row.renewed_ms);
+    let is_left_behind = row.superseding_ms > subject.issued_ms && subject.is_due(row.superseding_ms);
     if subject.expires_ms <= now_ms && is_left_behind && !row.has_copies {
         return Err(IdentityError::Superseded(row.name.clone()));
     }
@@ -367,28 +381,47 @@ mod tests {
 
     #[test]
     fn only_an_expired_certificate_that_missed_its_renewal_is_superseded() {
-        let is_refused = |renewed_ms, has_copies, now_ms| {
-            check_not_superseded(&IdentityRow { renewed_ms, has_copies, ..active() }, &subject(), now_ms)
+        let is_refused = |superseding_ms, has_copies, now_ms| {
+            check_not_superseded(&IdentityRow { superseding_ms, has_copies, ..active() }, &subject(), now_ms)
                 .is_err()
         };
         assert!(is_refused(NOW + 100, false, NOW + 300));
         assert!(!is_refused(NOW + 100, false, NOW + 299));
         assert!(!is_refused(NOW + 100, true, NOW + 300));
-        for renewed_ms in [0, NOW, NOW + 99] {
-            assert!(!is_refused(renewed_ms, false, NOW + 300));
+        for superseding_ms in [0, NOW, NOW + 99] {
+            assert!(!is_refused(superseding_ms, false, NOW + 300));
         }
     }
 
     #[test]
-    fn a_renewal_counts_once_it_is_stored_unless_the_cluster_may_have_been_off() {
-        let renewed_ms = |stored, replaced_expires_ms, level| {
-            let request = RenewRequest { stored, replaced_expires_ms, is_copy: false };
-            note_renewal(active(), &subject(), request, level, 500).renewed_ms
+    fn a_renewal_counts_once_it_is_stored() {
+        let renewed_ms = |stored, has_replaced, level| {
+            let request = RenewRequest { stored, has_replaced, is_copy: false };
+            note_renewal(active(), &subject(), request, level).renewed_ms
         };
-        assert_eq!(renewed_ms(true, 501, FeatureLevel::V8), NOW);
-        assert_eq!(renewed_ms(true, 500, FeatureLevel::V8), 0);
-        assert_eq!(renewed_ms(false, 501, FeatureLevel::V8), 0);
-        assert_eq!(renewed_ms(true, 501, FeatureLevel::V7), 0);
+        assert_eq!(renewed_ms(true, true, FeatureLevel::V8), NOW);
+        assert_eq!(renewed_ms(true, false, FeatureLevel::V8), 0);
+        assert_eq!(renewed_ms(false, true, FeatureLevel::V8), 0);
+        assert_eq!(renewed_ms(true, true, FeatureLevel::V7), 0);
+    }
+
+    #[test]
+    fn only_served_time_ends_a_grace_period_and_no_renewal_extends_it() {
+        let renew = |row, issued_ms| {
+            let request = RenewRequest { stored: true, has_replaced: true, is_copy: false };
+            note_renewal(row, &Subject { issued_ms, ..subject() }, request, FeatureLevel::V8)
+        };
+        let is_refused = |row: &IdentityRow| check_not_superseded(row, &subject(), u64::MAX).is_err();
+
+        let row = count_grace(renew(active(), NOW + 100), 74, 75);
+        assert!(!is_refused(&row));
+
+        let row = count_grace(renew(row, NOW + 200), 1, 75);
+        assert!(is_refused(&row));
+        assert_eq!(row.superseding_ms, NOW + 100);
+
+        let row = renew(row, NOW + 300);
+        assert!(is_refused(&row) && is_in_grace(&row));
     }
 
     #[test]

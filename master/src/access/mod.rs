@@ -15,6 +15,7 @@ mod mount_rules;
 pub mod offline;
 mod own_keys;
 mod parent_indexer;
+mod renewal_grace;
 pub(crate) mod revocation;
 mod token_rules;
 
@@ -72,6 +73,7 @@ impl AccessControl {
         if self.master.authority.is_some() {
             jobs.spawn(revocation::enforce::Revoker(Arc::clone(self)));
             jobs.spawn(ListKeeper(Arc::clone(self)));
+            jobs.spawn(renewal_grace::RenewalGrace::new(Arc::clone(self)));
             jobs.spawn(join::MasterAdder(Arc::clone(self)));
             jobs.spawn(parent_indexer::ParentIndexer(Arc::clone(self)));
             jobs.spawn(links::LinkExpiry(Arc::clone(self)));

@@ -32,8 +32,8 @@ pub struct Renewer {
     known: KnownMasters,
     /// The last leader, and the masters that it named.
     recent: Vec<String>,
-    /// The end of the certificate that this has replaced in the file; 0: none.
-    replaced_expires_ms: u64,
+    /// Whether this has replaced a certificate in the file.
+    has_replaced: bool,
 }
 
 /// The file whose presence says that a credential file is a copy of an original that is never renewed, such
@@ -144,7 +144,7 @@ impl Renewer {
 
     fn with_known(env: &Env, known: KnownMasters) -> Option<Self> {
         let tls = MutualTls::of(env)?.clone();
-        Some(Self { env: env.clone(), tls, known, recent: Vec::new(), replaced_expires_ms: 0 })
+        Some(Self { env: env.clone(), tls, known, recent: Vec::new(), has_replaced: false })
     }
 
     /// Whether the certificate is old enough to be renewed.
@@ -195,7 +195,6 @@ impl Renewer {
             self.adopt_file().await?;
         }
 
-        let presented_expires_ms = self.tls.credential().subject.expires_ms;
         if let Some(issued) = self.ask_leader().await?.certificates {
             self.tls.replace(Credential::new(issued, self.tls.credential().key)?)?;
             self.tls.is_stored.store(false, Ordering::Relaxed);
@@ -204,8 +203,8 @@ impl Renewer {
             return Ok(false);
         }
 
-        // Another process may have renewed the same expired file just before.
-        self.replaced_expires_ms = self.store().await?.min(presented_expires_ms);
+        self.store().await?;
+        self.has_replaced = self.tls.file.is_some();
         self.tls.is_stored.store(true, Ordering::Relaxed);
         // The leader records what the file has.
         self.ask_leader().await.map(|_| true)
@@ -235,7 +234,7 @@ impl Renewer {
     async fn ask_leader(&mut self) -> io::Result<RenewReply> {
         let request = RenewRequest {
             stored: self.is_stored(),
-            replaced_expires_ms: self.replaced_expires_ms,
+            has_replaced: self.has_replaced,
             is_copy: self.is_copy().await,
         };
         let probe = |address: String| self.ask_master(address, request);
@@ -271,21 +270,18 @@ impl Renewer {
         Ok(reply.map_err(io::Error::other)?.into_inner())
     }
 
-    /// Returns the end of the certificate that the file had; 0: there is no file.
-    async fn store(&self) -> io::Result<u64> {
-        let Some(path) = self.tls.file.clone() else { return Ok(0) };
+    async fn store(&self) -> io::Result<()> {
+        let Some(path) = self.tls.file.clone() else { return Ok(()) };
         let env = self.env.clone();
         let credential = self.tls.credential();
         let write = move || {
             let failed = |cause: &dyn std::fmt::Display| {
                 io::Error::other(format!("cannot replace {}: {cause}", path.display()))
             };
-            let replaced = Credential::load(&env, &path)?.subject;
-            if replaced.id != credential.subject.id {
+            if Credential::load(&env, &path)?.subject.id != credential.subject.id {
                 return Err(failed(&"it now holds another identity"));
             }
-            private_file::rewrite(&path, &credential.to_text()).map_err(|error| failed(&error))?;
-            Ok(replaced.expires_ms)
+            private_file::rewrite(&path, &credential.to_text()).map_err(|error| failed(&error))
         };
         self.env.blocking(write).await
     }

@@ -32,6 +32,7 @@ fn merge_identity(row: &mut IdentityRow, known: &IdentityRow, level: FeatureLeve
     }
     if level >= FeatureLevel::V8 {
         row.renewed_ms = row.renewed_ms.max(known.renewed_ms);
+        row.superseding_ms = row.superseding_ms.max(known.superseding_ms);
         row.has_copies |= known.has_copies;
     }
 }
@@ -58,7 +59,7 @@ pub fn corrected_identity(
     let mut corrected = match row {
         Some(row) => row.clone(),
         None if known.revoked_ms != 0 && may_register_itself(known) => {
-            IdentityRow { renewed_ms: 0, has_copies: false, ..known.clone() }
+            IdentityRow { renewed_ms: 0, superseding_ms: 0, has_copies: false, ..known.clone() }
         }
         None => return None,
     };
@@ -211,7 +212,8 @@ mod tests {
 
     #[test]
     fn a_state_of_level_7_gets_no_field_of_level_8() {
-        let known = IdentityRow { renewed_ms: 9, has_copies: true, ..IdentityRow::default() };
+        let known =
+            IdentityRow { renewed_ms: 9, superseding_ms: 8, has_copies: true, ..IdentityRow::default() };
         let corrected = |level| corrected_identity(Some(&IdentityRow::default()), &known, level);
         assert_eq!(corrected(FeatureLevel::V7), None);
         assert_eq!(corrected(FeatureLevel::V8), Some(known));
