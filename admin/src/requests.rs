@@ -177,6 +177,7 @@ request!(LockGrantRequest => v1::LockGrantReply, identities.grant_locks);
 request!(AccessKeyRequest => v1::AccessKey, identities.get_access_key);
 request!(DelegateRequest => v1::DelegateReply, identities.delegate);
 request!(EndSessionRequest => v1::EndSessionReply, identities.end_session);
+request!(DirectoryKeyRequest => v1::DirectoryKey, identities.get_directory_key);
 request!(CreateJoinTokenRequest => v1::CreateJoinTokenReply, identities.create_join_token);
 request!(ChangeAuthorityRequest => v1::ChangeAuthorityReply, identities.change_authority);
 

@@ -11,6 +11,7 @@ mod capability;
 mod chart;
 mod cli;
 mod controller;
+mod credential_file;
 mod error;
 mod id;
 mod node;

@@ -73,7 +73,7 @@ RULES: dict[str, list[str]] = {
     "cli/src/local/*": ["cluster/homes"],
     "cli/src/machine_files/*": ["install/three_machines"],
     "mirror/*": ["mirror/passes", "mirror/failover"],
-    "csi/*": ["kubernetes/driver", "kubernetes/restarts"],
+    "csi/*": ["kubernetes/driver", "kubernetes/restarts", "kubernetes/security"],
     "gateway/src/*": ["gateway/guards", "compatibility/generated"],
     "gateway/src/s3/*": ["gateway/s3", "gateway/versions", "gateway/object_lock", "gateway/acls"],
     "gateway/src/webdav/*": ["gateway/webdav"],

@@ -103,6 +103,7 @@ EXTRA_PACKAGES = {
     "history/wrong_clock": {"faketime": "faketime"},
     "kubernetes/cluster": CONTAINERD,
     "kubernetes/read_only": {"openssl": "openssl"},
+    "kubernetes/security": {"openssl": "openssl"},
     "masters/second_cluster": {"faketime": "faketime"},
     "mirror": {"git": "git"},
     "space/alert_space": {"faketime": "faketime"},

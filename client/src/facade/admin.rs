@@ -164,6 +164,12 @@ impl Admin {
         self.call(v1::RevokeIdentityRequest { name: name.to_owned() }).await.map(drop)
     }
 
+    /// A secret that admins share with the machines that are confined to exactly this directory. Such a
+    /// machine may call this too, for its root.
+    pub async fn directory_key(&self, ino: u64) -> FsResult<bytes::Bytes> {
+        Ok(self.call(v1::DirectoryKeyRequest { ino }).await?.secret)
+    }
+
     /// An identity's access key and secret key, for S3, WebDAV and the console.
     pub async fn access_key(&self, name: &str) -> FsResult<v1::AccessKey> {
         self.call(v1::AccessKeyRequest { name: name.to_owned() }).await

@@ -15,6 +15,7 @@ const RENEWAL_INTERVAL: Duration = Duration::from_hours(24);
 struct Renewal {
     at: Instant,
     authorities: u64,
+    has_encrypted: bool,
 }
 
 /// Returns whether it has succeeded.
@@ -73,14 +74,16 @@ impl Controller {
         let Some(file) = &self.config.authority_file else { return Ok(()) };
         let own = Credential::load(&Env::real(), file)?;
         let authorities = own.subject.authorities;
-        if last
-            .as_ref()
-            .is_some_and(|last| last.authorities == authorities && last.at.elapsed() < RENEWAL_INTERVAL)
+        let store = self.store().await?;
+        let has_encrypted = store.encrypts_credentials();
+        if let Some(last) = last
+            && last.authorities == authorities
+            && last.has_encrypted == has_encrypted
+            && last.at.elapsed() < RENEWAL_INTERVAL
         {
             return Ok(());
         }
 
-        let store = self.store().await?;
         let mut is_complete = true;
         for id in store.ids(CREDENTIALS).await? {
             let renewal = async {
@@ -89,7 +92,7 @@ impl Controller {
             };
             is_complete &= log_failure("renew a credential", Some(&id), renewal.await);
         }
-        *last = is_complete.then(|| Renewal { at: Instant::now(), authorities });
+        *last = is_complete.then(|| Renewal { at: Instant::now(), authorities, has_encrypted });
         Ok(())
     }
 }

@@ -3,10 +3,11 @@
 use super::staged::{Order, Staged, dfs_mount};
 use super::{Node, mounts};
 use crate::capability::Capability;
+use crate::credential_file::{self, Key};
 use crate::error::{Result, found, refuse, required};
 use crate::id::Id;
 use crate::spec as csi;
-use dfs_client::{Cred, FileSystem};
+use dfs_client::{Admin, Cred, FileSystem};
 use dfs_proto::v1::Role;
 use dfs_transport::tls::Credential;
 use std::collections::BTreeMap;
@@ -128,16 +129,27 @@ impl Node {
     async fn fetch_credential(&self, volume: &str) -> Result<Credential> {
         if let Some(id) = Id::parse(volume) {
             let fs = FileSystem::connect(self.settings.cluster.clone()).await?.as_user(Cred::default());
-            let text = fs.read(format!("{}/{id}", self.settings.credentials)).await;
+            let credential = self.read_credential(&fs, &id).await;
             fs.shutdown().await?;
-            if let Some(text) = found(text)? {
-                return Ok(Credential::parse(&text)?);
+            if let Some(credential) = credential? {
+                return Ok(credential);
             }
         }
         refuse!(
             NotFound,
             "this node's identity finds no volume {volume:?}; a static one needs nodeStageSecretRef"
         )
+    }
+
+    async fn read_credential(&self, fs: &FileSystem, volume: &Id) -> Result<Option<Credential>> {
+        let directory = &self.settings.credentials;
+        let Some(stored) = found(fs.read(format!("{directory}/{volume}")).await)? else { return Ok(None) };
+        if !credential_file::is_encrypted(&stored) {
+            return Ok(Some(Credential::parse(&stored)?));
+        }
+
+        let admin = Admin::new(self.settings.cluster.clone())?;
+        Key::fetch(fs, &admin, directory).await?.decrypt(volume, &stored).map(Some)
     }
 
     pub async fn node_unstage_volume(

@@ -1,10 +1,10 @@
-//! Delegation: access keys, and short-lived certificates with which a gateway acts as the identity of its
-//! caller.
+//! Delegation: access keys, directory keys, and short-lived certificates with which a gateway acts as the
+//! identity of its caller.
 
 use super::{AccessControl, identity_rules, internal};
 use crate::state::object_lock;
-use dfs_proto::FeatureLevel;
-use dfs_proto::v1::{AccessKey, DelegateReply, DelegateRequest, IdentityKeysRow, IdentityRow};
+use dfs_proto::v1::{AccessKey, DelegateReply, DelegateRequest, DirectoryKey, IdentityKeysRow, IdentityRow};
+use dfs_proto::{FeatureLevel, InodeNo};
 use dfs_transport::tls::Subject;
 use tonic::Status;
 
@@ -24,6 +24,19 @@ impl AccessControl {
 
     pub fn access_key(&self, name: &str) -> Result<AccessKey, Status> {
         self.key_of(&self.keys_row(self.key_owner(name)?.id)?)
+    }
+
+    /// The secret of a directory, which the caller names by the inode number that it sees.
+    pub fn directory_key(&self, caller: &IdentityRow, seen: InodeNo) -> Result<DirectoryKey, Status> {
+        let dir = identity_rules::keyed_directory(caller, seen).ok_or_else(|| {
+            Status::failed_precondition(format!(
+                "the identity {} is not confined to this directory, so it does not get its key",
+                caller.name
+            ))
+        })?;
+
+        let secret = self.master.key.secret(&format!("directory key {}", dir.get()));
+        Ok(DirectoryKey { secret: secret.to_vec().into() })
     }
 
     /// Records that a gateway depends on an identity, so that a console can warn before its revocation.

@@ -4,7 +4,7 @@ use super::token_rules;
 use dfs_proto::access::check_name;
 use dfs_proto::limits::PATH_MAX;
 use dfs_proto::v1::{AccessRow, IdentityRow, RenewRequest, Role};
-use dfs_proto::FeatureLevel;
+use dfs_proto::{FeatureLevel, InodeNo};
 use dfs_transport::tls::Subject;
 use std::sync::Arc;
 use tonic::{Code, Status};
@@ -225,6 +225,15 @@ pub fn check_not_superseded(row: &IdentityRow, subject: &Subject, now_ms: u64) -
     Ok(())
 }
 
+/// The directory whose key a caller gets when it names the inode `seen`. None: it gets none.
+pub fn keyed_directory(caller: &IdentityRow, seen: InodeNo) -> Option<InodeNo> {
+    match caller.role() {
+        Role::Admin => Some(seen),
+        Role::Machine if caller.root != 0 && seen == InodeNo::ROOT => Some(InodeNo(caller.root)),
+        _ => None,
+    }
+}
+
 /// Whether a gateway may act as this identity.
 pub fn is_delegable(identity: &IdentityRow, now_ms: u64) -> bool {
     identity.is_active(now_ms) && !identity.role().is_node()
@@ -422,6 +431,18 @@ mod tests {
 
         let row = renew(row, NOW + 300);
         assert!(is_refused(&row) && is_in_grace(&row));
+    }
+
+    #[test]
+    fn a_machine_gets_only_the_key_of_the_directory_that_it_is_confined_to() {
+        let dir = InodeNo(5);
+        let confined = IdentityRow { root: dir.get(), ..active() };
+        assert_eq!(keyed_directory(&with_role(Role::Admin), dir), Some(dir));
+        assert_eq!(keyed_directory(&confined, InodeNo::ROOT), Some(dir));
+
+        assert_eq!(keyed_directory(&confined, InodeNo(6)), None);
+        assert_eq!(keyed_directory(&active(), dir), None);
+        assert_eq!(keyed_directory(&active(), InodeNo::ROOT), None);
     }
 
     #[test]

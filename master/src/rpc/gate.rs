@@ -37,6 +37,7 @@ fn roles(service: &str, method: &str) -> &'static [Role] {
         ("Sharing", _) if !matches!(method, "GetLink" | "ListKeys") => {
             &[Role::User, Role::Machine, Role::Admin]
         }
+        ("Identities", "GetDirectoryKey") => &[Role::Machine, Role::Admin],
         ("Identities", "Renew" | "RenewExpired" | "Join") => &Role::ALL,
         _ => &[Role::Admin, Role::Master],
     }

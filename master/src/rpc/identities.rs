@@ -7,7 +7,7 @@ use crate::access::identities::recognise_expired;
 use crate::leader::redirect_to_leader;
 use crate::leader::supervisor::Supervisor;
 use crate::subsystems::Subsystems;
-use dfs_proto::v1;
+use dfs_proto::{InodeNo, v1};
 use dfs_transport::rpc::IdentifiedPeer;
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
@@ -147,6 +147,12 @@ impl v1::identities_server::Identities for IdentitiesService {
     async fn end_session(&self, request: Request<v1::EndSessionRequest>) -> Reply<v1::EndSessionReply> {
         self.access().await?.end_session(request.into_inner()).await?;
         Ok(Response::new(v1::EndSessionReply {}))
+    }
+
+    async fn get_directory_key(&self, request: Request<v1::DirectoryKeyRequest>) -> Reply<v1::DirectoryKey> {
+        let access = self.access().await?;
+        let caller = gate::caller(&self.0.master)?.unwrap_or_default();
+        access.directory_key(&caller, InodeNo(request.get_ref().ino)).map(Response::new)
     }
 
     async fn renew(&self, request: Request<v1::RenewRequest>) -> Reply<v1::RenewReply> {

@@ -49,6 +49,7 @@ const RPCS: &[(&str, &str)] = &[
     ("Identities/GetAccessKey", "aM"),
     ("Identities/Delegate", "aM"),
     ("Identities/EndSession", "aM"),
+    ("Identities/GetDirectoryKey", "am"),
     ("Sharing/CreateLink", "amu"),
     ("Sharing/GetLink", "aM"),
     ("Sharing/ListLinks", "amu"),

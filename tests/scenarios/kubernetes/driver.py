@@ -1,9 +1,11 @@
 """The driver's three roles on one node, as the chart runs them. A session of processes stands for a container."""
 
 import contextlib
+import json
 import os
 import signal
 import subprocess
+from pathlib import Path
 
 from harness.basics import has_ended, run, wait_for
 from harness.local import LocalCluster
@@ -12,13 +14,13 @@ from .csi import Client, capability
 
 
 class Driver:
-    def __init__(self, sandbox):
+    def __init__(self, sandbox, settings=None):
         sandbox.private_mounts()
         # The control sockets are named after device numbers, which concurrent tests reuse.
         run("mount", "-t", "tmpfs", "none", "/run")
         self.work = sandbox.work
         self.logs = sandbox.logs
-        self.cluster = LocalCluster(sandbox).up()
+        self.cluster = LocalCluster(sandbox, settings).up()
         self.processes = {}
         self.controller = self.start_controller()
 
@@ -64,6 +66,11 @@ class Driver:
 
     def staging(self, volume):
         return self.work / f"staging-{volume}"
+
+    def staged_credential(self, volume):
+        orders = Path("/run/dfs-csi").glob("*/mount-1.json")
+        [order] = [order for order in orders if json.loads(order.read_text())["volume"] == volume]
+        return order.with_name("credential").read_text()
 
     def publish(self, volume, pod="pod", use=None, read_only=False, node=None, **staging):
         """Returns the directory that the pod sees."""

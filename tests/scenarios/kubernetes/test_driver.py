@@ -87,7 +87,9 @@ def test_access_modes(driver, controller):
 def test_a_volumes_identity_reaches_nothing_else_and_ends_with_it(driver, controller):
     volume = controller.create("confined", MIB)
     own = ("--credential", driver.work / "own.credential")
-    own[1].write_text(driver.cluster.dfs("cat", f"/kubernetes/credentials/{volume}").stdout)
+    pod = driver.publish(volume)
+    own[1].write_text(driver.staged_credential(volume))
+    driver.unpublish(volume, pod)
     assert driver.cluster.dfs(*own, "ls", "/..").stdout == ""
     assert not driver.cluster.succeeds(*own, "quota", "set", "/", "--bytes", "1GiB")
 

@@ -133,5 +133,6 @@ def test_a_volume_that_is_not_mounted_follows_a_new_authority(driver):
     before = stored.read_text()
     driver.cluster.dfs("access", "rotate-ca")
     driver.cluster.dfs("access", "renew")
-    wait_for("its credential is renewed", lambda: stored.read_text().count("CERTIFICATE") > before.count("CERTIFICATE"))
+    wait_for("its credential is renewed", lambda: len(stored.read_text()) > len(before))
     write_synced(driver.publish("idle") / "file", b"data")
+    assert driver.staged_credential("idle").count("BEGIN CERTIFICATE") == 4
