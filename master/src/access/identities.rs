@@ -163,7 +163,7 @@ impl AccessControl {
 
         let count = self.change(revoke).await?;
         tracing::info!(name, "an identity was revoked");
-        self.spread_revocations().await;
+        self.spread_revocations("the identity is revoked, but a restore could undo that").await?;
         Ok(count)
     }
 

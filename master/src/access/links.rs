@@ -19,7 +19,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 const REMOVED: Total = Total("removed_links");
 
-fn removal(removed_links: Vec<LinkId>) -> system::Op {
+pub(super) fn removal(removed_links: Vec<LinkId>) -> system::Op {
     system::Op::ChangeSharing(ChangeSharing { removed_links, ..ChangeSharing::default() }.into())
 }
 
@@ -95,10 +95,8 @@ impl AccessControl {
 
     /// The daemons learn of it first: a repeat after a failover would find no row.
     pub async fn withdraw_link(&self, link: ShareLinkRow) -> Result<(), Status> {
-        let id = link.id.unwrap_or_default();
         self.note_withdrawal(link);
-        self.spread_revocations().await;
-        self.propose(removal(vec![id])).await
+        self.spread_revocations("the link is not withdrawn yet").await
     }
 }
 

@@ -68,6 +68,11 @@ impl AccessControl {
             return Err(Status::invalid_argument("the salt of a new secret key is not 0"));
         }
 
+        // A failure after the change would leave the caller without the new key.
+        if self.keys_row(owner)?.salt != request.salt {
+            self.spread_revocations("the secret key was not replaced").await?;
+        }
+
         let replacement = self.change_sharing(|_, identities, sharing| {
             let mut keys = self.keys_row(owner)?;
             let is_repeat = keys.salt == request.salt;
@@ -84,7 +89,7 @@ impl AccessControl {
         });
 
         let key = replacement.await?;
-        self.spread_revocations().await;
+        self.spread_revocations("the secret key is replaced, but a restore could undo that").await?;
         Ok(key)
     }
 
@@ -100,8 +105,7 @@ impl AccessControl {
         })
         .await?;
 
-        self.spread_revocations().await;
-        Ok(())
+        self.spread_revocations("the session has ended, but a restore could undo that").await
     }
 
     /// Whether an alert stops the changes of an identity, or of one of its mount credentials.
@@ -158,7 +162,6 @@ impl AccessControl {
         })
         .await?;
 
-        self.spread_revocations().await;
-        Ok(())
+        self.spread_revocations("the credential is revoked, but a restore could undo that").await
     }
 }

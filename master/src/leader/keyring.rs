@@ -120,10 +120,52 @@ async fn encrypt_if_set(master: &MasterContext, checks_masters: bool) -> LeaderR
         check_masters(master, key.fingerprint()).await.map_err(FsError::from)?;
     }
 
-    let op = successor(master, KeyringRow::default(), &key, true).map_err(FsError::from)?;
+    let op = successor(master, KeyringRow::default(), &key, Some(1)).map_err(FsError::from)?;
     master.system(op).await?;
     tracing::info!(wrapping_key = %key.fingerprint(), "encryption is enabled: keep a copy of the wrapping key");
     Ok(())
+}
+
+/// The place of a keyring in the cluster's history. The data key comes first, because a restore sets the
+/// version back.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Generation {
+    pub data_key: u32,
+    pub version: u64,
+}
+
+impl Generation {
+    pub fn of(row: &KeyringRow) -> Self {
+        Self { data_key: keyring::current(row), version: row.version }
+    }
+}
+
+/// Repeats the changes of keys that a restore has undone, up to `newest`. Returns whether there were any.
+///
+/// The data keys of the lost history are gone, so a new one takes their place. The restored keys then retire.
+pub async fn catch_up(leader: &LeaderState, newest: Generation) -> LeaderResult<bool> {
+    let master = &leader.master;
+    let read = || keyring::read(&*leader.kv()).map(Option::unwrap_or_default);
+    if Generation::of(&read()?) >= newest {
+        return Ok(false);
+    }
+
+    // No master may be added between the check of the masters and the change.
+    let _changing = leader.upgrades.changing.lock().await;
+    let row = read()?;
+    let added = if keyring::current(&row) < newest.data_key { Some(newest.data_key + 1) } else { None };
+
+    let wrapping = newest_wrapping_key(master).await.map_err(FsError::from)?;
+    if wrapping.fingerprint().0 != row.wrapping_key {
+        check_masters(master, wrapping.fingerprint()).await.map_err(FsError::from)?;
+    } else if added.is_none() {
+        return Ok(false);
+    }
+
+    let op = successor(master, row, &wrapping, added).map_err(FsError::from)?;
+    master.system(op).await?;
+    tracing::warn!(wrapping_key = %wrapping.fingerprint(), "replaced the keys that a restore had brought back");
+    Ok(true)
 }
 
 /// The first wrapping key that this master's settings give now.
@@ -135,20 +177,19 @@ pub async fn newest_wrapping_key(master: &MasterContext) -> Result<WrappingKey, 
     })
 }
 
-/// The command that wraps the keys of a keyring with `wrapping`. `add`: with a new current key.
+/// The command that wraps the keys of a keyring with `wrapping`. `added`: the id of a new current key.
 pub fn successor(
     master: &MasterContext,
     mut row: KeyringRow,
     wrapping: &WrappingKey,
-    add: bool,
+    added: Option<u32>,
 ) -> Result<system::Op, KeyError> {
     let env = &master.env;
     let kv = master.node.kv();
     for key in &mut row.keys {
         key.wrapped = wrapping.wrap_key(key.id, &master.keys.data_key(&*kv, key.id)?.secret, random_key(env));
     }
-    if add {
-        let id = keyring::current(&row) + 1;
+    if let Some(id) = added {
         let created = Some(Timestamp::from_system(env.clock.system()));
         row.keys.push(WrappedKey {
             id,

@@ -28,6 +28,10 @@ pub async fn run(term: &Subsystems, action: i32) -> Result<KeysReply, Status> {
     master.confirm().await.map_err(|_| redirect_to_leader())?;
 
     let changed = action != Action::List && change(term, action).await?;
+    if action != Action::List {
+        term.access.spread_revocations("the new keys are in use, but a restore could undo that").await?;
+    }
+
     let row = read_keyring(term)?;
     let current = state::keyring::current(&row);
     let mut usage = usage(term).await?;
@@ -76,7 +80,8 @@ async fn change(term: &Subsystems, action: Action) -> Result<bool, Status> {
         row.keys.retain(|key| key.id == current || used.contains_key(&key.id));
     }
 
-    let op = keyring::successor(master, row, &wrapping, action != Action::Rewrap)?;
+    let added = if action == Action::Rewrap { None } else { Some(current + 1) };
+    let op = keyring::successor(master, row, &wrapping, added)?;
     master.system(op).await?;
     tracing::info!(?action, wrapping_key = %wrapping.fingerprint(), "the encryption keys were changed");
 

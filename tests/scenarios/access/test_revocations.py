@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from harness.basics import ROOT, wait_for
+from harness.basics import ROOT, refused, wait_for
+from harness.local import LocalCluster
 
 from .joined_cluster import JoinedCluster
 
@@ -77,6 +78,81 @@ def test_a_daemon_that_was_down_brings_its_revocations_and_keeps_them_for_a_newe
     assert is_revoked(cluster, "late")
 
 
+def test_a_revocation_that_no_daemon_has_stored_is_in_effect_but_fails(cluster):
+    cluster.create_identity("stolen")
+    master(cluster, "backup", "backup")
+    cluster.kill("chunkd-1")
+    cluster.refused(1, "a restore could undo", "access", "revoke", "stolen")
+    assert is_revoked(cluster, "stolen")
+
+    cluster.start("chunkd-1")
+    cluster.wait_ready()
+    cluster.dfs("access", "revoke", "stolen")
+    restore(cluster, "backup")
+    cluster.start("master-1")
+    assert is_revoked(cluster, "stolen")
+
+
+def test_a_daemon_that_hangs_fails_no_revocation(cluster):
+    cluster.start(cluster.join("chunkd"))
+    cluster.wait_ready()
+    cluster.create_identity("stolen")
+    cluster.freeze("chunkd-1")
+    cluster.dfs("access", "revoke", "stolen")
+
+
+def test_a_restore_that_no_daemon_answers_is_incomplete(cluster):
+    cluster.dfs("put", "-", "/file", input="data" * 100_000)
+    master(cluster, "backup", "backup")
+    cluster.kill("master-1", "chunkd-1")
+    cluster.wipe("master-1")
+
+    refused(1, "is incomplete.*DATA MAY BE MISSING", *cluster.command("master-1"), "--log", "off", "restore", "backup")
+    assert cluster.up().dfs("cat", "/file").stdout == "data" * 100_000
+
+
+def test_a_restored_cluster_writes_with_no_key_that_was_rotated_out(cluster):
+    cluster.dfs("put", "-", "/file", input="data" * 100_000)
+    master(cluster, "backup", "backup")
+    cluster.dfs("keys", "rotate")
+
+    restore(cluster, "backup")
+    cluster.kill("chunkd-1")
+    cluster.start("master-1")
+    assert cluster.json("keys", "ls")["current"] == 3
+
+    cluster.start("chunkd-1")
+    cluster.wait_all_under_key(3)
+    assert cluster.dfs("cat", "/file").stdout == "data" * 100_000
+    cluster.restart("master-1")
+    assert cluster.json("keys", "ls")["current"] == 3
+
+
+def test_a_restore_does_not_turn_encryption_off(sandbox):
+    cluster = LocalCluster(sandbox).up()
+    master(cluster, "backup", sandbox.work / "backup")
+    cluster.dfs("keys", "enable")
+    cluster.down()
+    shutil.rmtree(cluster.home / "data/master-1")
+
+    master(cluster, "restore", sandbox.work / "backup")
+    cluster.up()
+    wait_for("the daemons have told the master", lambda: cluster.json("keys", "ls")["encrypted"])
+
+
+def test_a_restored_cluster_drops_a_wrapping_key_that_was_rotated_out(cluster):
+    master(cluster, "backup", "backup")
+    key_file = Path("etc/master-1/wrapping.key")
+    key_file.write_text(f"{os.urandom(32).hex()}\n{key_file.read_text()}")
+    cluster.dfs("keys", "rotate", "--wrapping-key")
+    rotated = cluster.json("keys", "ls")
+
+    restore(cluster, "backup")
+    cluster.start("master-1")
+    restored = cluster.json("keys", "ls")
+    assert (restored["wrapping_key"], restored["current"]) == (rotated["wrapping_key"], 1)
+
+
 @pytest.fixture
 def brief(sandbox):
     """A cluster whose certificates last for seconds."""
@@ -128,5 +204,24 @@ def test_every_copy_of_a_credential_returns_after_the_cluster_was_off(brief):
     brief.kill("master-1")
     await_expiry()
     brief.up()
+    for name in ("first", "second"):
+        brief.dfs("--credential", name, "ls")
+
+
+@pytest.mark.parametrize("is_cluster_off", [False, True], ids=["machines off", "cluster off"])
+def test_a_copy_can_follow_the_renewal_of_another_after_an_outage(brief, is_cluster_off):
+    brief.create_identity("first")
+    shutil.copy("first", "second")
+    # The grace period follows the setting, so it outlasts the test.
+    brief.environment["DFS_MASTER__CERTIFICATE_LIFETIME_S"] = "3600"
+    brief.restart("master-1")
+
+    if is_cluster_off:
+        await_renewal(brief, "first")
+        brief.kill("master-1")
+    await_expiry()
+    if is_cluster_off:
+        brief.up()
+
     for name in ("first", "second"):
         brief.dfs("--credential", name, "ls")

@@ -62,7 +62,7 @@ def test_links_and_keys_survive_a_restart_and_a_restore(sandbox):
 
     master = ["dfs-master", "--config", site.config("master-1")]
     site.run(*master, "backup", site.work / "backup")
-    site.down()
+    site.kill("master-1", "gateway")
     shutil.rmtree(site.home / "data/master-1")
     site.run(*master, "restore", site.work / "backup")
     verify()
@@ -87,6 +87,21 @@ def test_a_restore_undoes_no_withdrawal_replacement_or_sign_out(sandbox):
     assert [download(kept), download(withdrawn)] == [b"shared", 401]
     assert [caller.dav("GET", "/file").status for caller in (user, leaked)] == [200, 401]
     assert [send(caller, "GET", "session").status for caller in (owner, gone)] == [200, 401]
+
+
+def test_nothing_is_withdrawn_or_replaced_until_a_chunk_daemon_has_stored_it(sandbox):
+    site, user = start(sandbox, {})
+    owner = User(site, "admin")
+    link = share(owner, "/file")
+    daemons = [path.stem for path in (site.home / "conf").glob("chunkd-*.toml")]
+
+    site.kill(*daemons)
+    assert send(owner, "POST", "withdraw-link", id=link["id"]).status == 503
+    assert send(user, "POST", "replace-secret").status == 503
+
+    site.up()
+    wait_for("the withdrawal completes", lambda: download(link) == 401)
+    assert user.dav("GET", "/file").status == 200
 
 
 def test_at_level_7_a_sign_out_holds_at_its_gateway(sandbox):

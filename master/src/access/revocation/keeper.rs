@@ -2,14 +2,15 @@
 
 use super::list::{self, List};
 use super::store::{self, AT_ONCE};
-use crate::access::{AccessControl, internal};
+use crate::access::{AccessControl, internal, links};
 use crate::leader::job::{PeriodicJob, Progress, Total, record_error};
+use crate::leader::keyring::{self, Generation};
 use crate::leader::{LeaderResult, redirect_to_leader};
 use crate::state;
 use crate::state::access::sharing;
 use bytes::Bytes;
 use dfs_proto::access::REVOCATIONS_FILE;
-use dfs_proto::v1::{ChangeSharing, IdentityRow, NodeRow, ShareLinkRow, SignedRevocations};
+use dfs_proto::v1::{ChangeSharing, IdentityRow, LinkId, NodeRow, ShareLinkRow, SignedRevocations};
 use dfs_proto::{FeatureLevel, NodeId};
 use futures::StreamExt;
 use prost::Message;
@@ -19,8 +20,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tonic::Status;
 
-/// How long a revocation waits for the daemons. The job reaches the others later.
-const SPREAD_WAIT: Duration = Duration::from_secs(2);
+/// How long a revocation waits for a daemon to store it. That outlasts a call to one that hangs, and ends
+/// before a client gives up.
+const SPREAD_WAIT: Duration = store::CALL_TIMEOUT.saturating_add(Duration::from_secs(1));
+const SPREAD_PAUSE: Duration = Duration::from_millis(250);
 /// The pause before a daemon that has failed is asked again.
 const RETRY: Duration = Duration::from_secs(10);
 /// The most rows of each kind in one command.
@@ -44,6 +47,10 @@ struct Exchange {
     version: Option<u64>,
     /// The level at which the state had all of the list. None: a list was read since.
     corrected_at: Option<FeatureLevel>,
+    /// Whether the state's keyring was compared with the list since a list was last read.
+    is_keyring_corrected: bool,
+    /// Withdrawn links whose rows stay until a daemon has the list.
+    withdrawing: Vec<LinkId>,
     /// The list of each daemon that was read in this term. None: its data directories differ.
     stored: BTreeMap<u64, Option<Bytes>>,
     /// In time since boot.
@@ -69,28 +76,51 @@ impl AccessControl {
 
         let mut exchange = self.keeper.exchange.lock().await;
         self.learn(&mut exchange, &collected.lists).map_err(io::Error::other)?;
-        self.correct_state(&mut exchange).await.map_err(io::Error::other)
+        self.correct_state(&mut exchange).await.map_err(io::Error::other)?;
+        drop(exchange);
+
+        // A cluster whose wrapping key is lost must still serve an unencrypted backup. The job reports it.
+        let _is_repeated_by_the_job = self.correct_keyring().await;
+        Ok(())
     }
 
-    /// Its row is about to go, so the state will not tell the list.
+    /// The next exchange adds the link to the list, and removes its row once a daemon has that.
     pub(in crate::access) fn note_withdrawal(&self, link: ShareLinkRow) {
         self.keeper.withdrawn.lock().push(link);
     }
 
-    /// Gives the daemons the list before a revocation is acknowledged, as far as they answer in time.
-    pub(in crate::access) async fn spread_revocations(&self) {
-        let spread = tokio::time::timeout(SPREAD_WAIT, self.exchange_lists()).await;
-        if !matches!(spread, Ok(Ok(()))) {
-            tracing::debug!("not every chunk daemon has the revocation list yet");
+    /// Gives the daemons the list before a revocation is acknowledged.
+    ///
+    /// # Errors
+    /// None has stored it in time. The message begins with `outcome`. The job goes on trying.
+    pub async fn spread_revocations(&self, outcome: &str) -> Result<(), Status> {
+        if self.master.authority.is_none() {
+            return Ok(());
         }
+
+        let spread = async {
+            while !self.exchange_lists().await? {
+                tokio::time::sleep(SPREAD_PAUSE).await;
+            }
+            Ok(())
+        };
+        tokio::time::timeout(SPREAD_WAIT, spread).await.unwrap_or_else(|_| {
+            Err(Status::deadline_exceeded(format!(
+                "{outcome}: no chunk daemon has stored the revocation list; start one, or see `dfs jobs`"
+            )))
+        })
     }
 
-    async fn exchange_lists(&self) -> Result<(), Status> {
+    /// Returns whether the list is safe: a daemon has it, or none can be expected to.
+    async fn exchange_lists(&self) -> Result<bool, Status> {
         let exchange = &mut *self.keeper.exchange.lock().await;
         let now = self.namespace.leader.now();
         exchange.retry_at.retain(|_, at| now < *at);
 
         let mut daemons = state::nodes(&*self.namespace.kv()).map_err(internal)?;
+        // A daemon without a credential cannot tell who calls. One below level 8 may lack the service.
+        let needs_daemon =
+            !daemons.is_empty() && self.master.requires_authentication() && self.level()? >= FeatureLevel::V8;
         daemons.retain(|daemon| {
             self.namespace.chunks.nodes.is_attached(NodeId(daemon.node))
                 && !exchange.retry_at.contains_key(&daemon.node)
@@ -99,7 +129,19 @@ impl AccessControl {
         self.read_lists(exchange, &daemons).await?;
         self.correct_state(exchange).await?;
         self.update_list(exchange)?;
-        self.replace_lists(exchange, daemons).await
+        self.replace_lists(exchange, daemons.clone()).await?;
+
+        let current = Some(exchange.signed.clone());
+        if needs_daemon && !daemons.iter().any(|daemon| exchange.stored.get(&daemon.node) == Some(&current)) {
+            exchange.retry_at.clear();
+            return Ok(false);
+        }
+
+        for links in exchange.withdrawing.chunks(ROWS_MAX) {
+            self.propose(links::removal(links.to_vec())).await?;
+        }
+        exchange.withdrawing.clear();
+        Ok(true)
     }
 
     fn learn(&self, exchange: &mut Exchange, lists: &[Bytes]) -> Result<(), Status> {
@@ -112,6 +154,7 @@ impl AccessControl {
                 exchange.list.add_all(&found);
                 exchange.version = None;
                 exchange.corrected_at = None;
+                exchange.is_keyring_corrected = false;
             }
         }
         Ok(())
@@ -192,9 +235,38 @@ impl AccessControl {
         Ok(())
     }
 
+    /// It holds no lock during the change, which may wait for a key command and for the other masters.
+    async fn correct_keyring(&self) -> LeaderResult {
+        let newest = {
+            let exchange = self.keeper.exchange.lock().await;
+            if exchange.is_keyring_corrected {
+                return Ok(());
+            }
+            exchange.list.keyring
+        };
+
+        if keyring::catch_up(&self.namespace.leader, newest).await? {
+            self.namespace.chunks.scanner.request_scan();
+        }
+
+        let mut exchange = self.keeper.exchange.lock().await;
+        exchange.is_keyring_corrected = exchange.list.keyring == newest;
+        Ok(())
+    }
+
     fn update_list(&self, exchange: &mut Exchange) -> Result<(), Status> {
         for link in std::mem::take(&mut *self.keeper.withdrawn.lock()) {
+            let id = link.id.unwrap_or_default();
+            if !exchange.withdrawing.contains(&id) {
+                exchange.withdrawing.push(id);
+            }
             exchange.list.add_withdrawn(&link);
+            exchange.version = None;
+        }
+
+        let keyring = state::keyring::read(&*self.namespace.kv()).map_err(internal)?.unwrap_or_default();
+        if Generation::of(&keyring) > exchange.list.keyring {
+            exchange.list.keyring = Generation::of(&keyring);
             exchange.version = None;
         }
 
@@ -257,6 +329,6 @@ impl PeriodicJob for ListKeeper {
         if let Err(status) = self.0.exchange_lists().await {
             record_error(Self::ACTIVITY, status.message());
         }
-        Ok(())
+        self.0.correct_keyring().await
     }
 }

@@ -3,6 +3,7 @@
 //! Every merge only takes access away, and their order does not matter. So an outdated list does no harm.
 
 use crate::access::link_rules::LINKS_MAX;
+use crate::leader::keyring::Generation;
 use bytes::Bytes;
 use dfs_proto::FeatureLevel;
 use dfs_proto::token::ClusterKey;
@@ -17,6 +18,8 @@ const MAC_BYTES: usize = 16;
 pub struct List {
     pub identities: BTreeMap<u64, IdentityRow>,
     pub keys: BTreeMap<u64, IdentityKeysRow>,
+    /// The newest that the cluster has had.
+    pub keyring: Generation,
     /// By identity: the expiry time and number of each withdrawn link.
     links: BTreeMap<u64, BTreeSet<(u64, u64)>>,
 }
@@ -126,6 +129,9 @@ impl List {
         other.identities.iter().for_each(|row| self.add_identity(row));
         other.keys.iter().for_each(|row| self.add_keys(row));
         other.withdrawn_links.iter().for_each(|link| self.add_withdrawn(link));
+
+        let keyring = Generation { data_key: other.data_key, version: other.keyring_version };
+        self.keyring = self.keyring.max(keyring);
     }
 
     pub fn forget_expired_links(&mut self, now_ms: u64) {
@@ -151,6 +157,8 @@ impl List {
             identities: self.identities.values().cloned().collect(),
             keys: self.keys.values().cloned().collect(),
             withdrawn_links: self.withdrawn_links().collect(),
+            data_key: self.keyring.data_key,
+            keyring_version: self.keyring.version,
         };
         let body = list.encode_to_vec();
         let mac: [u8; MAC_BYTES] = key.mac(&purpose(history, seed), &body);
@@ -183,7 +191,7 @@ mod tests {
     #[test]
     fn only_this_clusters_masters_can_make_a_list() {
         let key = ClusterKey::new(&[1; 32]).unwrap();
-        let list = listed(&revoked(Role::User));
+        let list = List { keyring: Generation { data_key: 2, version: 3 }, ..listed(&revoked(Role::User)) };
         let signed = list.sign(&key, "history", b"seed");
         let seeds = [Bytes::new(), "seed".into()];
 

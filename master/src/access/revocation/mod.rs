@@ -10,8 +10,8 @@
 //! ```
 //!
 //! The leader reads a daemon's list before it replaces it, so nothing that only the daemon knows is lost. It
-//! reads the file of a restore before it serves. `list.rs` decides, `keeper.rs` acts, and `store.rs` reaches
-//! the daemons.
+//! reads the file of a restore before it serves, and acknowledges a revocation once a daemon has it. `list.rs`
+//! decides, `keeper.rs` acts, and `store.rs` reaches the daemons.
 
 pub(super) mod enforce;
 pub(super) mod keeper;

@@ -17,7 +17,7 @@ use tonic::transport::Channel;
 /// How many daemons are asked at once.
 pub(super) const AT_ONCE: usize = 32;
 /// A daemon that hangs delays the others' next list by this much.
-const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 async fn call<T, F: Future<Output = Result<tonic::Response<T>, Status>>>(
     env: &Env,
