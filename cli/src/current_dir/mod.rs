@@ -106,18 +106,12 @@ impl CurrentDir {
         // What has a file was a shell before its exec(3).
         let is_shell =
             |caller: &Caller| !caller.is_wrapper || self.file_of(&sessions, caller.process).exists();
-        let callers = processes::callers();
-        let Some(mut nearest) = callers.iter().position(is_shell) else {
+        let Some(shell) = processes::callers().into_iter().find(is_shell) else {
             return Err(CliError::Usage(format!(
                 "no shell or script has started this `dfs cd`, so it would apply to nothing: set {CWD_VARIABLE}"
             )));
         };
 
-        if nearest > 0 && callers[nearest].process.had_subshell(callers[nearest].child) {
-            nearest -= 1;
-        }
-
-        let shell = &callers[nearest];
         let file = self.file_of(&sessions, shell.process);
         let is_choice = path.is_some();
         let change = Change { by: shell.child, choice: path.map(|path| Choice { path, local: local_dir() }) };

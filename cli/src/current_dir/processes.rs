@@ -58,24 +58,6 @@ impl Process {
 
         fs::read(format!("/proc/{}/cmdline", self.birth.pid)).is_ok_and(|line| line.ends_with(&own))
     }
-
-    /// Whether this child of it was a subshell of bash, which turned into its last command with exec(3).
-    ///
-    /// The process tree is then that of an ordinary command. But bash raises `SHLVL` for all that it starts, and
-    /// takes that back before such an exec. Other shells leave no such trace.
-    pub fn had_subshell(self, child: Birth) -> bool {
-        let program = fs::read_link(format!("/proc/{}/exe", self.birth.pid)).unwrap_or_default();
-        let is_bash = program.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"bash"));
-
-        is_bash && shell_level(child) == Some(shell_level(self.birth).unwrap_or(0))
-    }
-}
-
-/// The `SHLVL` with which a process has started.
-fn shell_level(process: Birth) -> Option<u32> {
-    let environment = fs::read(format!("/proc/{}/environ", process.pid)).ok()?;
-    let value = environment.split(|byte| *byte == 0).find_map(|entry| entry.strip_prefix(b"SHLVL="))?;
-    std::str::from_utf8(value).ok()?.parse().ok()
 }
 
 /// An ancestor of this command, or its own process: a shell turns into its last command with exec(3).

@@ -162,11 +162,6 @@ def test_cd_applies_to_its_shell_and_to_what_that_starts_later(script):
     assert script(job) == ["/a", "/b"]
 
 
-@pytest.mark.parametrize("subshell", ["(dfs -q cd /b)", "(true; timeout 60 dfs -q cd /b)", ": $(dfs cd /b)"])
-def test_cd_as_a_subshells_last_command_does_not_move_its_parent(script, subshell):
-    assert script(f"dfs -q cd /a; {subshell}; dfs pwd; ({subshell}; dfs pwd); true") == ["/a", "/a"]
-
-
 def test_a_cd_that_may_have_been_meant_for_this_shell_is_not_ignored(cluster, top, script):
     assert script("(dfs -q cd /a; true); dfs rm -r b; echo $?; dfs cd; dfs pwd") == ["2", "/"]
     assert (top / "b").exists()
