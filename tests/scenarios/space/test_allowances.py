@@ -23,6 +23,17 @@ def test_a_tenant_that_saves_without_pause_loses_only_its_own_versions(start):
     cluster.dfs("fsck")
 
 
+def test_a_lower_quota_counts_a_removed_file_that_is_still_open(start):
+    cluster = start()
+    cluster.dfs("mkdir", "/tenant")
+    cluster.dfs("quota", "set", "/tenant", "--bytes", "1GiB")
+    cluster.put("/tenant/old", 2)
+
+    with open(cluster.mount() / "tenant/old", "rb"):
+        cluster.dfs("rm", "/tenant/old")
+        cluster.refused(1, "deleted for good; confirm with --force", "quota", "set", "/tenant", "--history", "1MiB")
+
+
 def test_empty_files_are_limited_by_their_number_also_after_a_restart(start):
     cluster = start()
     cluster.dfs("mkdir", "/tenant")

@@ -4,7 +4,7 @@ use crate::context::find_dentry;
 use crate::kv::{Kv, Tx, at_one_moment};
 use crate::ops::history::trim;
 use crate::permissions::{self, EXEC, WRITE};
-use crate::rows::{Inode, OpResult, answered};
+use crate::rows::{Inode, OpResult, answered, decode, number};
 use crate::usage::allowance::{following, is_exceeded, keys, payer_of, read, usage};
 use crate::usage::{Directories, owner_quotas, policy, report};
 use dfs_proto::InodeNo;
@@ -12,10 +12,13 @@ use dfs_proto::posix::dir_cookie;
 use dfs_proto::quota::Account;
 use dfs_proto::v1::history_room::Fit;
 use dfs_proto::v1::{
-    AlertsRow, AllowanceRow, AllowanceUsage, Cred, ErrorCode, HistoryAccount, HistoryLimits, HistoryRoom,
-    Quota, TreeChange, TreeQuery,
+    AlertsRow, AllowanceRow, AllowanceUsage, ChargeRow, Cred, ErrorCode, HistoryAccount, HistoryLimits,
+    HistoryRoom, Quota, TreeChange, TreeQuery,
 };
 use std::io;
+
+/// How many removed files that may still be open a change of a quota examines.
+const ORPHANS_MAX: usize = 100_000;
 
 /// Whether an allowance can take more history, and otherwise the room that is too small.
 fn judge(allowance: &AllowanceUsage, bytes: u64, rows: u64) -> (Fit, Option<HistoryLimits>) {
@@ -133,6 +136,24 @@ fn surplus(old: &AllowanceRow, new: HistoryLimits) -> Option<Surplus> {
     None
 }
 
+/// The bytes of an account's trash entries whose files may still be open. They are charged after the last close.
+fn uncharged_bytes(tx: &Tx<'_>, payer: HistoryAccount) -> io::Result<u64> {
+    let table = crate::keys::table(crate::keys::tag::ORPHAN);
+    let orphans = tx.collect(&table, ORPHANS_MAX, |key, _| Ok(InodeNo(number(key, 0)?)))?;
+
+    let mut bytes = 0_u64;
+    for ino in orphans {
+        let newest = tx.last(&keys::entry_charge(ino, 0), &keys::entry_charge(ino, u64::MAX))?;
+        let Some((key, row)) = newest else { continue };
+        if decode::<ChargeRow>(&key, &row)?.account == Some(payer)
+            && let Some(inode) = tx.find_inode(ino)?
+        {
+            bytes = bytes.saturating_add(inode.mapped.get());
+        }
+    }
+    Ok(bytes)
+}
+
 /// What a change of a quota would delete. None also if the state machine will refuse it.
 ///
 /// # Errors
@@ -149,10 +170,14 @@ pub fn surplus_after(
         let account = Account::from_number(change.account).ok_or(ErrorCode::ErrorInvalid)?;
         let had_quota = owner_quotas::get(tx, dir, &crate::usage::row(tx, dir)?, account)?.is_some();
 
-        let old = read(tx, HistoryAccount { dir: change.ino, subject: change.account })?;
+        let payer = HistoryAccount { dir: change.ino, subject: change.account };
+        let old = read(tx, payer)?;
         let quota = Some(quota).filter(|quota| *quota != Quota::default());
         let new = following(old, root, had_quota, quota, change.allowance)?;
-        Ok(new.and_then(|new| surplus(&old, new.limits?)))
+        let Some(limits) = new.and_then(|new| new.limits) else { return Ok(None) };
+
+        let bytes = old.bytes.saturating_add(uncharged_bytes(tx, payer)?);
+        Ok(surplus(&AllowanceRow { bytes, ..old }, limits))
     };
     Ok(answered(at_one_moment(kv, |kv| judge(&Tx::new(kv))))?.unwrap_or(None))
 }
