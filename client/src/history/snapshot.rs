@@ -405,7 +405,7 @@ impl Restore<'_> {
 
         // After the files, so that a tree that was over its quota returns whole.
         for dir in &self.directories {
-            if !self.options.is_copy && !is_same_inode(&dir.model.attr, &dir.live) {
+            if dir.is_created && !self.options.is_copy {
                 let shortcoming = outcome.record(&dir.path, history.restore_settings(dir).await)?;
                 outcome.note(&dir.path, shortcoming.flatten());
             }

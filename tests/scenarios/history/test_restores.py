@@ -147,6 +147,19 @@ def test_a_removed_directory_gets_its_settings_back_from_a_snapshot(cluster, top
     assert settings() == []
 
 
+def test_a_second_restore_does_not_bring_back_a_removed_quota(cluster, top):
+    project = f"/{top.name}/project"
+    shell(top, "mkdir project")
+    cluster.dfs("quota", "set", project, "--bytes", "1GiB")
+    cluster.dfs("snapshot", "create", f"/{top.name}", "before")
+    shell(top, "rmdir project; sync .")
+    cluster.dfs("snapshot", "restore", f"/{top.name}", "before")
+
+    cluster.dfs("quota", "rm", project)
+    cluster.dfs("snapshot", "restore", f"/{top.name}", "before")
+    assert cluster.json("quota", "ls", f"/{top.name}") == []
+
+
 def test_a_schedule_returns_from_a_snapshot(cluster, top):
     project = f"/{top.name}/project"
     shell(top, "mkdir project")
