@@ -197,6 +197,22 @@ def test_a_file_that_has_moved_out_of_a_tenants_reach_returns_private(cluster, t
     assert (top.local / "tenant/file").stat().st_mode & 0o777 == 0o600
 
 
+def test_a_tenants_schedule_stays_its_own_in_a_restored_home(cluster, top):
+    top.shell("mkdir -p tenant/inner")
+    tenant = top.identity("tenant", "tenant")
+    cluster.dfs("snapshot", "create", top(), "before")
+    cluster.dfs(*tenant, "snapshot", "schedule", "/inner", "--weekly", 4)
+
+    def is_removed():
+        for snapshot in (top.local / "tenant/inner/.snapshots").glob("*"):
+            cluster.dfs("snapshot", "rm", top("tenant/inner"), snapshot.name)
+        return cluster.succeeds("rm", "-r", top("tenant"))
+
+    cluster.wait_for("it is removed before the schedule's next snapshot", is_removed)
+    cluster.dfs("snapshot", "restore", top(), "before")
+    cluster.dfs(*tenant, "snapshot", "schedule", "/inner", "--weekly", 2)
+
+
 def test_an_allowance_that_a_tenant_restores_does_not_replace_its_own(cluster, top):
     top.shell("mkdir -p tenant/inner")
     for path in ("tenant", "tenant/inner"):

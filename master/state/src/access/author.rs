@@ -44,9 +44,11 @@ impl Author {
         if root == 0 || root == self.scope || !self.is_operator(tx)? {
             return Ok(false);
         }
-        let Some(own_root) = tx.find_inode(InodeNo(self.scope))? else {
-            return Ok(!former_roots::of(tx, InodeNo(root))?.contains(&self.scope));
-        };
+        if former_roots::of(tx, InodeNo(root))?.contains(&self.scope) {
+            return Ok(false);
+        }
+
+        let Some(own_root) = tx.find_inode(InodeNo(self.scope))? else { return Ok(true) };
         Ok(!scope::contains(tx, &v1::Scope { root, user: None }, &own_root)?)
     }
 
