@@ -4,7 +4,7 @@ use super::messages::Json;
 use super::session;
 use crate::Gateway;
 use crate::http::Failure;
-use crate::s3::{Arrival, store_retained};
+use crate::s3::{Arrival, OwnFiles, store_retained};
 use crate::tenants::{Caller, Tenant};
 use axum::extract::FromRequestParts;
 use dfs_client::v1::Role;
@@ -25,6 +25,8 @@ pub struct User {
     gateway: Arc<Gateway>,
     pub tenant: Arc<Tenant>,
     pub fs: FileSystem,
+    /// What this request has written, for [`User::store`].
+    pub own_files: OwnFiles,
 }
 
 impl FromRequestParts<()> for User {
@@ -40,7 +42,8 @@ impl FromRequestParts<()> for User {
             return Err(Failure::new(StatusCode::PRECONDITION_FAILED, line));
         }
 
-        Ok(Self { gateway: Arc::clone(&caller.gateway), fs: tenant.fs().await?.clone(), tenant })
+        let fs = tenant.fs().await?.clone();
+        Ok(Self { gateway: Arc::clone(&caller.gateway), tenant, fs, own_files: OwnFiles::default() })
     }
 }
 
@@ -61,7 +64,8 @@ impl User {
         change: impl Future<Output = Result<T, Failure>> + Send + 'static,
     ) -> Result<T, Failure> {
         let gateway = Arc::clone(&self.gateway);
-        store_retained(gateway, Arc::clone(&self.tenant), arrivals, Box::pin(change), |_| true).await
+        let tenant = Arc::clone(&self.tenant);
+        store_retained(gateway, tenant, arrivals, self.own_files.clone(), Box::pin(change), |_| true).await
     }
 
     pub fn is_admin(&self) -> bool {

@@ -39,7 +39,7 @@ mod versions;
 pub use acl::Permissions;
 pub use bucket::{check_removable, refuse_bucket_file};
 pub use lifecycle::sweep;
-pub use lock::{Arrival, store_retained};
+pub use lock::{Arrival, OwnFiles, store_retained};
 
 use crate::Gateway;
 use crate::http::{self, Refusal, Request, Response};

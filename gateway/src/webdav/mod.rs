@@ -29,7 +29,7 @@ pub use locks::LockTable;
 
 use crate::files::{self, found};
 use crate::http::{self, Failure, Request, Response, text_header};
-use crate::s3::{Arrival, store_retained};
+use crate::s3::{Arrival, OwnFiles, store_retained};
 use crate::tenants::{Caller, Tenant};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -53,6 +53,7 @@ struct Share {
     /// In a dry run: whether the library has reached its first change.
     dry_run: Option<Arc<AtomicBool>>,
     failures: Failures,
+    own_files: OwnFiles,
 }
 
 impl std::fmt::Debug for Share {
@@ -109,17 +110,22 @@ async fn serve(caller: &Caller, mut request: Request) -> Result<Response, Failur
         return Err(Failure::new(StatusCode::UNAUTHORIZED, line));
     };
     let tenant = caller.authenticate(&access_key, |key| key.has_secret(&secret)).await?;
-    let share =
-        Share { fs: tenant.fs().await?.clone(), tenant, dry_run: None, failures: Failures::default() };
+    let share = Share {
+        fs: tenant.fs().await?.clone(),
+        tenant,
+        dry_run: None,
+        failures: Failures::default(),
+        own_files: OwnFiles::default(),
+    };
     let path = guard::parse_path(request.uri())?;
     share.check_request(&path, &mut request).await?;
 
     match request.method().as_str() {
         "PUT" => {
-            let tenant = Arc::clone(&share.tenant);
             let arrival = Arrival { path: fs_path(&path).to_vec(), source: None };
-            store(caller, tenant, arrival, Box::pin(async move { share.put(fs_path(&path), request).await }))
-                .await
+            let writer = share.clone();
+            let put = Box::pin(async move { writer.put(fs_path(&path), request).await });
+            store(caller, share, arrival, put).await
         }
         "COPY" | "MOVE" => {
             let to = transfer::parse_destination(request.headers(), &path)?;
@@ -131,9 +137,8 @@ async fn serve(caller: &Caller, mut request: Request) -> Result<Response, Failur
             let source = if request.method() == "MOVE" { Some(fs_path(&path).to_vec()) } else { None };
             let arrival = Arrival { path: fs_path(&to).to_vec(), source };
 
-            let tenant = Arc::clone(&share.tenant);
-            let transfer = Box::pin(share.transfer(path, request.into_parts().0));
-            if stores_no_file { transfer.await } else { store(caller, tenant, arrival, transfer).await }
+            let transfer = Box::pin(share.clone().transfer(path, request.into_parts().0));
+            if stores_no_file { transfer.await } else { store(caller, share, arrival, transfer).await }
         }
         // Some clients delete a tree file by file, which must not count as one removal each.
         "DELETE" if share.fs.inode(fs_path(&path)).await.is_ok_and(|inode| inode.is_dir()) => {
@@ -149,12 +154,12 @@ async fn serve(caller: &Caller, mut request: Request) -> Result<Response, Failur
 /// Runs a request that stores something at a path.
 async fn store(
     caller: &Caller,
-    tenant: Arc<Tenant>,
+    Share { tenant, own_files, .. }: Share,
     arrival: Arrival,
     request: BoxFuture<'static, Result<Response, Failure>>,
 ) -> Result<Response, Failure> {
     let has_stored = |response: &Response| response.status().is_success();
-    store_retained(Arc::clone(&caller.gateway), tenant, vec![arrival], request, has_stored).await
+    store_retained(Arc::clone(&caller.gateway), tenant, vec![arrival], own_files, request, has_stored).await
 }
 
 /// The response to a request that has stored a resource.

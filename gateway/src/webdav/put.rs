@@ -38,6 +38,7 @@ impl Share {
         let is_conditional = CONDITIONS.into_iter().any(|name| head.headers.contains_key(name));
         let committed = self.commit(path, &draft, old.as_ref(), is_conditional).await;
         let mut stored = committed.map_err(|error| translate_commit_error(error, is_conditional))?;
+        self.own_files.add(&stored);
 
         let mut response = stored_response(old.is_some());
         if mtime.is_some() && files::owns(&self.fs, &stored) {

@@ -178,7 +178,10 @@ impl Share {
         let mut draft = Draft::new(&self.fs.inode(files::parent(to)).await?).await?;
         draft.append_range(&source.read().await?, 0..source.attr().size).await?;
         properties::copy(source, &draft.file).await?;
-        Permissions::of(source).await?.restrict(&draft.file.inode().await?).await?;
+
+        let copy = draft.file.inode().await?;
+        Permissions::of(source).await?.restrict(&copy).await?;
+        self.own_files.add(&copy);
         draft.file.publish(to, replace).await
     }
 

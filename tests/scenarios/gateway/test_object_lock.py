@@ -11,7 +11,7 @@ from botocore.exceptions import ClientError
 from harness.basics import MIB, run, wait_for
 from harness.calls import write_synced
 
-from .site import Bucket, User, fails, further_gateway, start_site
+from .site import Bucket, User, fails, further_gateway, request, start_site
 
 
 def locker(site, *options, limit="1GiB", retention="30d", path="/"):
@@ -223,6 +223,33 @@ def test_a_file_whose_lock_is_refused_is_not_stored(site):
         assert b"may lock at most" in response.data, (number, response.data)
         assert (bucket.versions(), bucket.read("old")) == ([version], b"data"), number
         assert outside.read("dir/large") == large, number
+
+
+def test_a_failed_upload_leaves_the_file_of_another_writer(site):
+    user = locker(site, limit="1MiB")
+    bucket = retaining_bucket(user)
+    other = bytes(2 * MIB)
+
+    def body():
+        # This is more than the sockets buffer, so the gateway has begun the upload.
+        yield bytes(64 * MIB)
+        write_synced(bucket.dir / "key", other)
+        yield b"end"
+
+    url = f"{os.environ['DFS_WEBDAV_URL']}/{bucket.name}/key"
+    assert request("PUT", url, body(), user.basic | {"If-None-Match": "*"}).status == 412
+    assert bucket.read("key") == other
+
+
+def test_a_refused_upload_to_a_file_with_a_webdav_lock_is_not_stored(site):
+    user = locker(site, limit="1MiB")
+    bucket = retaining_bucket(user)
+    bucket.write("key")
+    lock = b'<lockinfo xmlns="DAV:"><lockscope><exclusive/></lockscope><locktype><write/></locktype></lockinfo>'
+    token = user.dav("LOCK", f"/{bucket.name}/key", lock).headers["Lock-Token"]
+
+    assert b"may lock at most" in user.dav("PUT", f"/{bucket.name}/key", bytes(2 * MIB), If=f"({token})").data
+    assert bucket.read("key") == b"data"
 
 
 def test_an_identity_that_cannot_lock_stores_nothing_under_a_default_retention(site, admin):

@@ -6,7 +6,7 @@ use crate::console::messages::{Form, Json, Reply};
 use crate::console::user::User;
 use crate::files::{self, DIR_MODE, Draft, found, is_reserved, join};
 use crate::http::Failure;
-use crate::s3::Permissions;
+use crate::s3::{OwnFiles, Permissions};
 use dfs_client::tree::{Copier, Original, TreeCopy, TreeError};
 use dfs_client::v1::{DirEntry, Kind, SetAttr};
 use dfs_client::{ErrorCode, FileSystem, FsError, FsResult, Inode, InodeNo};
@@ -38,14 +38,19 @@ pub async fn copy_entries(
         check(&entries, &dir).await.map_err(|error| Failure::from(error).after("Nothing was copied."))?;
 
     let paths = names.iter().map(|name| join(&dir.path, name)).collect();
-    user.store(paths, copy_all(entries, dir, names)).await?;
+    user.store(paths, copy_all(FolderCopier(user.own_files.clone()), entries, dir, names)).await?;
     Ok(Json(Copied { skipped }))
 }
 
-async fn copy_all(entries: Vec<Node>, dir: Node, names: Vec<Vec<u8>>) -> Result<(), Failure> {
+async fn copy_all(
+    copier: FolderCopier,
+    entries: Vec<Node>,
+    dir: Node,
+    names: Vec<Vec<u8>>,
+) -> Result<(), Failure> {
     for (whole, entry) in entries.iter().enumerate() {
         let mut part = 0;
-        if let Err(error) = copy_tree(entry, &dir.inode, &names[whole], &mut part).await {
+        if let Err(error) = copy_tree(&copier, entry, &dir.inode, &names[whole], &mut part).await {
             return Err(Failure::from(error).after(progress("copied", &entries, whole, part)));
         }
     }
@@ -108,17 +113,23 @@ async fn check(entries: &[Node], dir: &Node) -> FsResult<u64> {
 }
 
 /// Counts the names that it creates.
-async fn copy_tree(top: &Node, dir: &Inode, name: &[u8], created: &mut u64) -> FsResult<()> {
-    let folder = copy_inode(&top.inode, dir, name).await.map_err(at(&top.path))?;
+async fn copy_tree(
+    copier: &FolderCopier,
+    top: &Node,
+    dir: &Inode,
+    name: &[u8],
+    created: &mut u64,
+) -> FsResult<()> {
+    let folder = copy_inode(&top.inode, dir, name, &copier.0).await.map_err(at(&top.path))?;
     let Some(top_copy) = folder else { return Ok(()) };
 
-    let mut tree = TreeCopy::new(&FolderCopier, &top.inode, &top.path, top_copy);
+    let mut tree = TreeCopy::new(copier, &top.inode, &top.path, top_copy);
     let filled = tree.run(Err).await;
     *created = 1 + tree.copied();
     filled.map_err(at_entry)
 }
 
-struct FolderCopier;
+struct FolderCopier(OwnFiles);
 
 impl Copier for FolderCopier {
     type Dir = Inode;
@@ -135,27 +146,32 @@ impl Copier for FolderCopier {
     }
 
     async fn copy(&self, original: &Original, into: &Inode) -> Result<Option<Inode>, TreeError> {
-        let copy = copy_inode(&original.inode, into, &original.name).await;
+        let copy = copy_inode(&original.inode, into, &original.name, &self.0).await;
         copy.map_err(|cause| TreeError { path: original.path.clone(), cause })
     }
 }
 
 /// Returns the copy of a folder, which is still empty.
-async fn copy_inode(source: &Inode, dir: &Inode, name: &[u8]) -> FsResult<Option<Inode>> {
+async fn copy_inode(
+    source: &Inode,
+    dir: &Inode,
+    name: &[u8],
+    own_files: &OwnFiles,
+) -> FsResult<Option<Inode>> {
     match source.attr().kind() {
         Kind::Dir => {
             let copy = dir.make_dir(name, !DIR_MODE & 0o777).await?;
             Permissions::of(source).await?.restrict(&copy).await?;
             return Ok(Some(copy));
         }
-        Kind::File => copy_file(source, dir, name).await?,
+        Kind::File => copy_file(source, dir, name, own_files).await?,
         Kind::Symlink => dir.copy_symlink(source, name).await?,
         _ => {}
     }
     Ok(None)
 }
 
-async fn copy_file(source: &Inode, dir: &Inode, name: &[u8]) -> FsResult<()> {
+async fn copy_file(source: &Inode, dir: &Inode, name: &[u8], own_files: &OwnFiles) -> FsResult<()> {
     let file = source.read().await?;
     let mut draft = Draft::new(dir).await?;
     draft.append_range(&file, 0..file.stat().await?.size).await?;
@@ -168,6 +184,7 @@ async fn copy_file(source: &Inode, dir: &Inode, name: &[u8]) -> FsResult<()> {
     }
     Permissions::of(source).await?.restrict(&draft.file.inode().await?).await?;
 
+    own_files.add(&copy);
     dir.link(&copy, name).await?;
     draft.file.keep_version().await
 }

@@ -112,15 +112,20 @@ pub async fn upload(
     body: axum::body::Body,
 ) -> Reply<Uploaded> {
     request.check(&user.fs).await?;
-    user.store(vec![request.path.clone()], receive(user.fs.clone(), request, body)).await
+    user.store(vec![request.path.clone()], receive(user.clone(), request, body)).await
 }
 
-async fn receive(fs: FileSystem, request: UploadRequest, body: axum::body::Body) -> Reply<Uploaded> {
+async fn receive(
+    User { fs, own_files, .. }: User,
+    request: UploadRequest,
+    body: axum::body::Body,
+) -> Reply<Uploaded> {
     // Missing folders would inherit what the draft inherits, so they can wait until it is complete.
     let dir = files::parent(&request.path);
     let mut draft = Draft::new(&nearest(&fs, dir).await?.inode).await?;
     draft.append_body(s3s::Body::http_body_unsync(body), |_| {}).await?;
     draft.sync().await?;
+    own_files.add(&draft.file.inode().await?);
 
     with_folders(&fs, dir, draft.file.publish(&request.path, request.replace)).await?;
     Ok(Json(Uploaded { size: draft.size }))

@@ -200,6 +200,7 @@ pub async fn store(
 
     let next = NextPiece::at(end, upload.size);
     if end == upload.size {
+        user.own_files.add(&file.inode().await?);
         user.store(vec![upload.target.path.clone()], async move { upload.publish(&file).await }).await?;
     } else {
         // A release in the background would keep a version of the next piece.

@@ -1,12 +1,14 @@
 //! Object Lock. The masters keep and enforce the lock of a version's twin (docs/design/object-lock.md). The
 //! gateway only translates, and applies a bucket's [`defaults`].
 
+mod arrivals;
 mod defaults;
 mod mount_files;
 mod other_protocols;
 
+pub use arrivals::{Arrival, OwnFiles};
 pub use mount_files::lock_mount_files;
-pub use other_protocols::{Arrival, store_retained};
+pub use other_protocols::store_retained;
 
 use super::bucket::Bucket;
 use super::errors::{Result, refuse};

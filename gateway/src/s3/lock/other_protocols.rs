@@ -4,7 +4,10 @@
 //! 2. The change runs.
 //! 3. Each new file is archived with its lock.
 //! 4. If that is refused, a new file is removed and a move is reversed. A replaced file gets its key back.
+//!
+//! A change that has failed is not undone, and the sweep locks what it leaves without a lock.
 
+use super::{Arrival, OwnFiles};
 use crate::Gateway;
 use crate::files::{self, found};
 use crate::http::Failure;
@@ -25,16 +28,12 @@ use std::sync::Arc;
 const UNDONE: &str = "What cannot get the bucket's default retention is not stored.";
 const UNLOCKED: &str = "It is stored, but lacks the bucket's default retention.";
 
-/// A path at which a change stores a file or a tree.
-pub struct Arrival {
-    pub path: Vec<u8>,
-    /// The path that it is moved from. None: it is an upload or a copy.
-    pub source: Option<Vec<u8>>,
-}
-
 /// An arrival whose files are being locked.
 struct Locking {
     arrival: Arrival,
+    own_files: OwnFiles,
+    /// The change has succeeded.
+    is_complete: bool,
     replaces_file: bool,
     /// The cause of the first lock that has failed.
     refusal: Option<Failure>,
@@ -50,11 +49,12 @@ struct DefaultRetention<'s> {
 }
 
 /// Runs a change, and locks the files that it stores. It refuses beforehand if the identity cannot lock them.
-/// `has_stored` tells a refusal from a success.
+/// The change adds each file that it writes to `own_files`. `has_stored` tells a refusal from a success.
 pub async fn store_retained<T: Send + 'static>(
     gateway: Arc<Gateway>,
     tenant: Arc<Tenant>,
     arrivals: Vec<Arrival>,
+    own_files: OwnFiles,
     change: BoxFuture<'static, Result<T, Failure>>,
     has_stored: fn(&T) -> bool,
 ) -> Result<T, Failure> {
@@ -62,6 +62,11 @@ pub async fn store_retained<T: Send + 'static>(
     for arrival in arrivals {
         if let Some(retention) = DefaultRetention::at(&gateway, &tenant, &arrival.path).boxed().await? {
             let old = retention.archive_old(&arrival.path).boxed().await?;
+            if let Some(source) = &arrival.source
+                && let Some(moved) = found(retention.store.fs.inode(source).await)?
+            {
+                own_files.add(&moved);
+            }
             retained.push((arrival, old));
         }
     }
@@ -79,7 +84,8 @@ pub async fn store_retained<T: Send + 'static>(
             // A copy that has failed may have stored a part, but has replaced nothing.
             if is_complete || (old.is_none() && arrival.source.is_none()) {
                 let replaces_file = old.is_some_and(|old| old.is_file());
-                let locking = Locking { arrival, replaces_file, refusal: None };
+                let own_files = own_files.clone();
+                let locking = Locking { arrival, own_files, is_complete, replaces_file, refusal: None };
                 locked = locked.and(lock_at(&gateway, &tenant, locking).boxed().await);
             }
         }
@@ -213,6 +219,9 @@ impl<'s> DefaultRetention<'s> {
     async fn lock_tree(&self, locking: &mut Locking) -> Result<(), Failure> {
         let path = locking.arrival.path.clone();
         let Some(top) = found(self.store.fs.inode(&path).await)? else { return Ok(()) };
+        if locking.arrival.source.is_some() && !locking.own_files.contains(&top) {
+            return Ok(());
+        }
         if !top.is_dir() {
             return self.lock_file(locking, &path, &top).await;
         }
@@ -236,9 +245,11 @@ impl<'s> DefaultRetention<'s> {
         Ok(())
     }
 
-    /// Removes an upload or a copy that it cannot lock.
+    /// Removes a file of a complete upload or copy that it cannot lock.
     async fn lock_file(&self, locking: &mut Locking, path: &[u8], file: &Inode) -> Result<(), Failure> {
-        if !file.is_file() || files::is_reserved(path) {
+        let is_moved = locking.arrival.source.is_some();
+        let is_own = is_moved || locking.own_files.contains(file);
+        if !is_own || !file.is_file() || files::is_reserved(path) {
             return Ok(());
         }
 
@@ -248,10 +259,20 @@ impl<'s> DefaultRetention<'s> {
         let Err(failure) = locked.await else { return Ok(()) };
         locking.refusal.get_or_insert(failure);
 
-        let fs = self.store.fs;
-        let has_key = found(fs.stat(path).await)?.is_some_and(|present| present.ino == file.attr().ino);
-        if locking.arrival.source.is_none() && has_key {
-            fs.remove(path).await?;
+        if locking.is_complete && !is_moved {
+            self.remove_if_at(path, file).await?;
+        }
+        Ok(())
+    }
+
+    /// Another writer may take the name at any time.
+    async fn remove_if_at(&self, path: &[u8], file: &Inode) -> Result<(), Failure> {
+        let (dir, name) = files::split(path);
+        let Some(dir) = found(self.store.fs.inode(dir).await)? else { return Ok(()) };
+        if let Some(present) = found(dir.child(name).await)?
+            && present.attr().ino == file.attr().ino
+        {
+            dir.unlink_unchanged(name, &present).await?;
         }
         Ok(())
     }
