@@ -54,7 +54,7 @@ impl User {
         paths: Vec<Vec<u8>>,
         change: impl Future<Output = Result<T, Failure>> + Send + 'static,
     ) -> Result<T, Failure> {
-        self.place(paths.into_iter().map(|path| Arrival { path, source: None }).collect(), change).await
+        self.place(paths.into_iter().map(|path| Arrival::new(path, None)).collect(), change).await
     }
 
     /// The same for a change that may move files.

@@ -122,7 +122,7 @@ async fn serve(caller: &Caller, mut request: Request) -> Result<Response, Failur
 
     match request.method().as_str() {
         "PUT" => {
-            let arrival = Arrival { path: fs_path(&path).to_vec(), source: None };
+            let arrival = Arrival::new(fs_path(&path).to_vec(), None);
             let writer = share.clone();
             let put = Box::pin(async move { writer.put(fs_path(&path), request).await });
             store(caller, share, arrival, put).await
@@ -135,7 +135,8 @@ async fn serve(caller: &Caller, mut request: Request) -> Result<Response, Failur
                 is_shallow && share.fs.inode(fs_path(&path)).await.is_ok_and(|top| top.is_dir());
 
             let source = if request.method() == "MOVE" { Some(fs_path(&path).to_vec()) } else { None };
-            let arrival = Arrival { path: fs_path(&to).to_vec(), source };
+            let replaces_folder = transfer::overwrites(request.headers());
+            let arrival = Arrival { path: fs_path(&to).to_vec(), source, replaces_folder };
 
             let transfer = Box::pin(share.clone().transfer(path, request.into_parts().0));
             if stores_no_file { transfer.await } else { store(caller, share, arrival, transfer).await }

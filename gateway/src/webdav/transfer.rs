@@ -76,6 +76,10 @@ pub fn parse_destination(headers: &HeaderMap, from: &DavPath) -> Result<DavPath,
     Ok(to)
 }
 
+pub fn overwrites(headers: &HeaderMap) -> bool {
+    text_header(headers, "overwrite").is_none_or(|flag| flag.eq_ignore_ascii_case("T"))
+}
+
 /// The name is visible: after a crash, it may be the only one of the old destination.
 fn temporary_sibling(path: &[u8]) -> Vec<u8> {
     files::join(files::parent(path), format!("dfs-transfer-{:016x}", rand::random::<u64>()).as_bytes())
@@ -90,9 +94,7 @@ impl Share {
             return Ok(refusal);
         }
 
-        let overwrites =
-            text_header(&head.headers, "overwrite").is_none_or(|flag| flag.eq_ignore_ascii_case("T"));
-        let old = found(self.fs.inode(fs_path(&to)).await)?.filter(|_| overwrites);
+        let old = found(self.fs.inode(fs_path(&to)).await)?.filter(|_| overwrites(&head.headers));
         let deep = text_header(&head.headers, "depth") != Some("0");
         let action = if head.method == "MOVE" { Action::Move } else { Action::Copy { deep } };
 

@@ -252,6 +252,28 @@ def test_a_refused_upload_to_a_file_with_a_webdav_lock_is_not_stored(site):
     assert bucket.read("key") == b"data"
 
 
+@pytest.mark.parametrize("method", ["COPY", "MOVE"])
+def test_webdav_replaces_only_an_empty_folder_under_a_default_retention(site, method):
+    user = locker(site, limit="1MiB")
+    bucket = retaining_bucket(user)
+    bucket.write("full/file")
+    outside = Bucket(user)
+    outside.write("large/file", bytes(2 * MIB))
+    outside.write("small/file")
+
+    def send(source, target, **headers):
+        return user.dav(method, f"/{outside.name}/{source}", Destination=f"/{bucket.name}/{target}", **headers)
+
+    response = send("large", "full")
+    assert bucket.read("full/file") == b"data"
+    assert response.status == 409
+    assert send("large", "full", Overwrite="F").status == 412
+
+    assert user.dav("MKCOL", f"/{bucket.name}/empty").status == 201
+    assert send("small", "empty").status == 204
+    check_retained(bucket, ["empty/file", "full/file"])
+
+
 def test_an_identity_that_cannot_lock_stores_nothing_under_a_default_retention(site, admin):
     bucket = retaining_bucket(locker(site))
     assert admin.dav("MKCOL", f"/{bucket.name}/inside").status == 201

@@ -27,7 +27,7 @@ pub async fn rename(user: User, Form(request): Form<MoveRequest>) -> Reply {
     check_unused(&user.fs, &request.to).await?;
 
     let fs = user.fs.clone();
-    let arrivals = vec![Arrival { path: request.to.clone(), source: Some(request.path.clone()) }];
+    let arrivals = vec![Arrival::new(request.to.clone(), Some(request.path.clone()))];
     user.place(arrivals, async move { Ok(fs.rename_new(&request.path, &request.to).await?) }).await?;
     Ok(Json(()))
 }
@@ -49,7 +49,7 @@ pub async fn move_entries(
 
     let mut arrivals = Vec::new();
     for (entry, path) in entries.iter().zip(&new_paths) {
-        arrivals.push(Arrival { path: path.clone(), source: Some(entry.path.clone()) });
+        arrivals.push(Arrival::new(path.clone(), Some(entry.path.clone())));
     }
     user.place(arrivals, move_all(fs, entries, new_paths)).await
 }

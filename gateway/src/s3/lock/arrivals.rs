@@ -10,6 +10,15 @@ pub struct Arrival {
     pub path: Vec<u8>,
     /// The path that it is moved from. None: it is an upload or a copy.
     pub source: Option<Vec<u8>>,
+    /// The change would replace a folder at the path, and not fail.
+    pub replaces_folder: bool,
+}
+
+impl Arrival {
+    /// Of a change that replaces no folder.
+    pub fn new(path: Vec<u8>, source: Option<Vec<u8>>) -> Self {
+        Self { path, source, replaces_folder: false }
+    }
 }
 
 /// The inodes that one change has written or moved. Any other at its paths is from a concurrent writer.

@@ -1,6 +1,7 @@
 //! A bucket's default retention for the files that WebDAV and the console store in it.
 //!
-//! 1. A file that the change will replace is archived.
+//! 1. A file that the change will replace is archived. A folder with entries is not replaced, because step 4
+//!    could not bring it back.
 //! 2. The change runs.
 //! 3. Each new file is archived with its lock.
 //! 4. If that is refused, a new file is removed and a move is reversed. A replaced file gets its key back.
@@ -61,7 +62,7 @@ pub async fn store_retained<T: Send + 'static>(
     let mut retained = Vec::new();
     for arrival in arrivals {
         if let Some(retention) = DefaultRetention::at(&gateway, &tenant, &arrival.path).boxed().await? {
-            let old = retention.archive_old(&arrival.path).boxed().await?;
+            let old = retention.archive_old(&arrival).boxed().await?;
             if let Some(source) = &arrival.source
                 && let Some(moved) = found(retention.store.fs.inode(source).await)?
             {
@@ -191,12 +192,18 @@ impl<'s> DefaultRetention<'s> {
     }
 
     /// Returns what has the path now.
-    async fn archive_old(&self, path: &[u8]) -> Result<Option<Inode>, Failure> {
-        let old = found(self.store.fs.inode(path).await)?;
-        if old.as_ref().is_some_and(Inode::is_file) {
-            self.slot(path)?.retire_current().await.map_err(to_failure)?;
+    async fn archive_old(&self, arrival: &Arrival) -> Result<Option<Inode>, Failure> {
+        let Some(old) = found(self.store.fs.inode(&arrival.path).await)? else { return Ok(None) };
+        if old.is_dir() && arrival.replaces_folder && !old.entries(0).await?.entries.is_empty() {
+            let line =
+                "A folder under a default retention is not replaced unless it is empty: delete it first.";
+            return Err(Failure::new(StatusCode::CONFLICT, line));
         }
-        Ok(old)
+
+        if old.is_file() {
+            self.slot(&arrival.path)?.retire_current().await.map_err(to_failure)?;
+        }
+        Ok(Some(old))
     }
 
     /// An error: a file may stay without its lock.
@@ -206,7 +213,7 @@ impl<'s> DefaultRetention<'s> {
             return Ok(());
         }
 
-        let Arrival { path, source } = &locking.arrival;
+        let Arrival { path, source, .. } = &locking.arrival;
         if let Some(source) = source {
             self.store.fs.rename_new(path, source).await?;
         }
