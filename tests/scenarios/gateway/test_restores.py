@@ -16,8 +16,10 @@ def with_rules(bucket):
 
 
 @pytest.mark.parametrize("source", ["trash", "snapshot"])
-def test_a_removed_bucket_returns_with_its_rules_and_its_default_retention(site, source):
-    bucket = with_rules(retaining_bucket(locker(site)))
+@pytest.mark.parametrize("protocol", ["s3", "webdav", "console"])
+def test_a_removed_bucket_returns_with_its_rules_and_its_default_retention(site, source, protocol):
+    user = locker(site)
+    bucket = with_rules(retaining_bucket(user))
     site.dfs("snapshot", "create", "/", bucket.name)
     site.dfs("rm", "-r", f"/{bucket.name}")
 
@@ -26,7 +28,13 @@ def test_a_removed_bucket_returns_with_its_rules_and_its_default_retention(site,
     else:
         site.dfs("snapshot", "restore", "/", bucket.name, bucket.name)
     assert bucket.get_bucket_lifecycle_configuration()["Rules"] == RULES
-    bucket.write("key")
+
+    if protocol == "s3":
+        bucket.write("key")
+    elif protocol == "webdav":
+        assert user.dav("PUT", f"/{bucket.name}/key", b"data").status == 201
+    else:
+        assert user.api("PUT", "content", b"data", path=f"/{bucket.name}/key").status == 200
     assert bucket.head_object(Key="key")["ObjectLockRetainUntilDate"] > after(hours=23)
 
 

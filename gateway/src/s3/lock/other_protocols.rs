@@ -13,7 +13,7 @@ use crate::Gateway;
 use crate::files::{self, found};
 use crate::http::Failure;
 use crate::identities;
-use crate::s3::bucket::Bucket;
+use crate::s3::bucket::{Bucket, SETTINGS_NAME};
 use crate::s3::errors::Error;
 use crate::s3::slot::{Attempts, Slot};
 use crate::s3::{Store, key};
@@ -123,9 +123,9 @@ fn as_text(path: &[u8]) -> Result<&str, Failure> {
 }
 
 impl Store<'_> {
-    /// A directory as a bucket, if it has a default retention. Such a bucket is pinned.
+    /// A directory as a bucket, if it has a default retention. A restored one is not pinned before its first lock.
     async fn retaining_bucket(&self, dir: Inode) -> Result<Option<(Bucket, ChangeLock)>, Failure> {
-        if !dir.is_pinned() {
+        if !dir.is_pinned() && found(dir.child(SETTINGS_NAME).await)?.is_none() {
             return Ok(None);
         }
 
