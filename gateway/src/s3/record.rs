@@ -93,6 +93,15 @@ pub struct Content {
     /// It was written with server-side encryption.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub encrypted: bool,
+    /// Of the twin of a file without a label: the [`origin`] of that file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub origin: Option<(u64, i64, i64)>,
+}
+
+/// The inode number and the birth time, which no edit changes and no copy keeps.
+pub fn origin(attr: &Attr) -> (u64, i64, i64) {
+    let born = attr.btime.unwrap_or_default();
+    (attr.ino, born.seconds, born.nanos.into())
 }
 
 /// The size and the modification time.
@@ -236,6 +245,7 @@ mod tests {
             place in "([0-9a-f]{16})?",
             part_checksums in any::<Vec<String>>(),
             encrypted: bool,
+            origin: Option<(u64, i64, i64)>,
             etag in "[0-9a-f]{32}(-[0-9]{1,5})?",
             checksum in option::of(("x-amz-checksum-[a-z0-9]+", ".*")),
             parts in any::<Vec<(u64, u16)>>(),
@@ -244,7 +254,9 @@ mod tests {
         ) -> Content {
             let source = source.map(|json| serde_json::from_str(&json).unwrap());
             let state = (0, 0, 0);
-            Content { state, etag, checksum, parts, upload, source, part_checksums, version, place, encrypted }
+            Content {
+                state, etag, checksum, parts, upload, source, part_checksums, version, place, encrypted, origin
+            }
         }
     }
 

@@ -274,6 +274,21 @@ def test_webdav_replaces_only_an_empty_folder_under_a_default_retention(site, me
     check_retained(bucket, ["empty/file", "full/file"])
 
 
+def test_the_versions_of_a_file_from_a_mount_stay_open_after_an_edit(site):
+    bucket = with_default_retention(Bucket.from_mount(locker(site), 0o775, 1001, 1001).versioned())
+    member = bucket.through(User(site, "member", "--user", "1005:1001").s3)
+    run(*AS_LOCKER, "sh", "-ec", "umask 002; printf one >log", cwd=bucket.dir)
+
+    for _ in range(2):
+        # This archives the file as it is.
+        fails("AccessDenied", bucket.delete_object, Key="log", VersionId="null")
+        run(*AS_LOCKER, "sh", "-ec", "printf more >>log", cwd=bucket.dir)
+        assert member.read("log", VersionId="null") == b"one"
+
+    run(*AS_LOCKER, "sh", "-ec", "cp -p log copy; mv copy log", cwd=bucket.dir)
+    fails("AccessDenied", member.read, key="log", VersionId="null")
+
+
 def test_an_identity_that_cannot_lock_stores_nothing_under_a_default_retention(site, admin):
     bucket = retaining_bucket(locker(site))
     assert admin.dav("MKCOL", f"/{bucket.name}/inside").status == 201

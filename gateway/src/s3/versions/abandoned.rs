@@ -8,7 +8,7 @@ use super::history::{History, stored_label};
 use super::label::Label;
 use crate::files::found;
 use crate::s3::errors::Result;
-use crate::s3::record::Record;
+use crate::s3::record::{Record, origin};
 use crate::s3::slot::{Attempts, Slot};
 use dfs_client::Inode;
 
@@ -34,11 +34,12 @@ impl Slot<'_> {
 
         let Some(twin) = found(dir.child(&self.version_name(label)).await)? else { return Ok(None) };
         let owner = twin.attr().uid;
-        if let Some(current) = &history.current
-            && current.inode.attr().uid == owner
-            && self.was_written_as(&current.inode, label).await?
-        {
-            return Ok(None);
+        if let Some(current) = &history.current {
+            let file = &current.inode;
+            let is_edited = file.attr().uid == owner && self.was_written_as(file, label).await?;
+            if is_edited || self.is_origin_of(file, &twin).await? {
+                return Ok(None);
+            }
         }
         Ok(Some(Abandoned { label, owner }))
     }
@@ -50,6 +51,14 @@ impl Slot<'_> {
             async { Record::first_label(&tenants.own_inode(file).await?, &tenants.own_attributes).await };
         let written = found(read.await)?.flatten().and_then(|text| Label::parse(&text));
         Ok(written.is_some_and(|written| written.is_same(label)))
+    }
+
+    /// The same for a file that never had a label, such as one from a mount.
+    async fn is_origin_of(&self, file: &Inode, twin: &Inode) -> Result<bool> {
+        let tenants = &self.store.gateway.tenants;
+        let read = async { Record::load(&tenants.own_inode(twin).await?, &tenants.own_attributes).await };
+        let content = found(read.await)?.and_then(|record| record.content).unwrap_or_default();
+        Ok(content.origin == Some(origin(file.attr())))
     }
 
     pub(super) async fn is_key_unchanged(&self, history: &History) -> Result<bool> {

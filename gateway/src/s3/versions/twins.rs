@@ -1,13 +1,13 @@
 //! Twins: the archived copies of versions. A twin shares its data with the file that has the key.
 
-use super::history::History;
+use super::history::{History, stored_label};
 use super::label::Label;
 use crate::files::{Draft, found};
 use crate::placement::Placement;
 use crate::s3::acl::{Access, Grants, SEARCH};
 use crate::s3::errors::Result;
 use crate::s3::object::Object;
-use crate::s3::record::{Content, Record};
+use crate::s3::record::{self, Content, Record};
 use crate::s3::slot::{Attempts, Slot};
 use dfs_client::v1::ChangeLock;
 use dfs_client::{ErrorCode, FsResult, Inode, Replacing};
@@ -40,7 +40,9 @@ impl Slot<'_> {
         }
 
         let mut record = source.record.clone();
-        let content = Content { version: label.to_string(), place: self.place(), ..source.content() };
+        let origin =
+            if stored_label(source).is_none() { Some(record::origin(source.inode.attr())) } else { None };
+        let content = Content { version: label.to_string(), place: self.place(), origin, ..source.content() };
         record.attach(&draft, content, source.mtime().unwrap_or_default()).await?;
 
         // Last, because the mode may forbid writing the record.
