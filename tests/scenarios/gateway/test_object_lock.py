@@ -289,6 +289,20 @@ def test_the_versions_of_a_file_from_a_mount_stay_open_after_an_edit(site):
     fails("AccessDenied", member.read, key="log", VersionId="null")
 
 
+def test_an_identity_that_cannot_lock_deletes_a_file_from_a_mount(site):
+    bucket = with_default_retention(Bucket.from_mount(locker(site), 0o777, 1001, 1001).versioned())
+    run(*AS_LOCKER, "sh", "-ec", "mkdir -m 755 dir; printf mount | tee key dir/key", cwd=bucket.dir)
+    member = bucket.through(User(site, "deleter", "--user", "1006:1006").s3)
+
+    assert member.delete_object(Key="key")["DeleteMarker"]
+    assert bucket.names() == ["dir/key"]
+    fails("AccessDenied", bucket.delete_object, Key="key", VersionId="null")
+    assert bucket.read("key", VersionId="null") == b"mount"
+
+    fails("AccessDenied", member.delete_object, Key="dir/key")
+    assert not (bucket.dir / ".dfs-uploaded/dir").exists()
+
+
 def test_an_identity_that_cannot_lock_stores_nothing_under_a_default_retention(site, admin):
     bucket = retaining_bucket(locker(site))
     assert admin.dav("MKCOL", f"/{bucket.name}/inside").status == 201

@@ -7,16 +7,18 @@
 use super::defaults::Period;
 use crate::Gateway;
 use crate::files::{self, found};
+use crate::identities;
 use crate::s3::Store;
 use crate::s3::bucket::Bucket;
-use crate::s3::errors::{Result, refuse};
+use crate::s3::errors::{Error, Result, refuse};
 use crate::s3::record::Record;
 use crate::s3::slot::{Attempts, Slot, place_of};
 use crate::s3::versions::{History, stored_label};
 use crate::tenants::Tenant;
 use dfs_client::tree::Walk;
 use dfs_client::v1::ChangeLock;
-use dfs_client::{Inode, InodeNo};
+use dfs_client::{ErrorCode, FsError, Inode, InodeNo};
+use futures::FutureExt;
 use std::sync::Arc;
 
 /// The sweep leaves a file that has changed within a minute, because a lock of half a file cannot be undone.
@@ -34,6 +36,43 @@ impl Slot<'_> {
 
         let Some(period) = Period::of(self.bucket)? else { return Ok(None) };
         Ok(period.lock_for(self.arrived_ms(current).await?, self.store.fs.now().millis()))
+    }
+
+    /// If the caller cannot set that lock, the identity does that the sweep would use.
+    pub async fn archive_with_missing_lock(&self, history: &History, lock: ChangeLock) -> Result<()> {
+        use ErrorCode::{ErrorAccess, ErrorNotPermitted, ErrorQuota};
+        let Some(current) = &history.current else { return Ok(()) };
+        if self.store.tenant.delegation.lock_grant().is_some() {
+            match self.archive_current(history, Some(lock)).await {
+                Err(Error::FileSystem(error))
+                    if matches!(error.code, ErrorAccess | ErrorNotPermitted | ErrorQuota) => {}
+                archived => return archived,
+            }
+        }
+
+        // A user who cannot change the key must not have half a file locked.
+        self.check_writable().await?;
+        self.archive_as_locker(&current.inode, lock).boxed().await
+    }
+
+    async fn archive_as_locker(&self, file: &Inode, lock: ChangeLock) -> Result<()> {
+        let gateway = self.store.gateway;
+        let root = identities::root_of(&self.store.tenant.delegation.identity);
+        let tenant = find_locker(gateway, root, self.bucket, file).await?;
+        let store = Store::new(gateway, &tenant).await?;
+        let dir = store.fs.inode_by_number(InodeNo(self.bucket.dir.attr().ino)).await?;
+        let bucket = store.load_bucket(&self.bucket.name, dir).await?;
+        let slot = Slot { store: &store, bucket: &bucket, key: self.key, path: self.path.clone() };
+
+        // It waits for no turn, because the caller has its own and may be that identity.
+        let history = slot.history().await?;
+        if history.current.as_ref().is_none_or(|current| current.inode.attr().ino != file.attr().ino) {
+            return Err(FsError::from(ErrorCode::ErrorConflict).into());
+        }
+        if history.labels.current.is_some_and(|label| history.labels.is_archived(label)) {
+            return Ok(());
+        }
+        slot.archive_current(&history, Some(lock)).await
     }
 
     /// Returns the history with that lock.
@@ -110,7 +149,7 @@ async fn lock_file(
         return Ok(());
     }
 
-    let tenant = find_locker(gateway, root, [file.attr().uid, 0, bucket.owner()]).await?;
+    let tenant = find_locker(gateway, root, bucket, file).await?;
     let store = Store::new(gateway, &tenant).await?;
     let bucket = store.bucket(&bucket.name).await?;
     let slot = store.slot(&bucket, key)?;
@@ -119,10 +158,10 @@ async fn lock_file(
     slot.add_missing_lock(slot.history().await?).await.map(drop)
 }
 
-/// An identity that may lock, of the first of these users who has one. Its limits apply.
-async fn find_locker(gateway: &Gateway, root: InodeNo, uids: [u32; 3]) -> Result<Arc<Tenant>> {
+/// An identity that may lock, of the file's owner, or else of root or the bucket's owner. Its limits apply.
+async fn find_locker(gateway: &Gateway, root: InodeNo, bucket: &Bucket, file: &Inode) -> Result<Arc<Tenant>> {
     let identities = gateway.tenants.identities().await?;
-    for uid in uids {
+    for uid in [file.attr().uid, 0, bucket.owner()] {
         for identity in identities.iter() {
             if identity.uid != uid || identity.root != root || identity.is_read_only {
                 continue;

@@ -11,6 +11,7 @@ use crate::s3::record::{self, Content, Record};
 use crate::s3::slot::{Attempts, Slot};
 use dfs_client::v1::ChangeLock;
 use dfs_client::{ErrorCode, FsResult, Inode, Replacing};
+use futures::FutureExt;
 
 /// A twin that has no name yet.
 pub struct Twin {
@@ -117,7 +118,10 @@ impl Slot<'_> {
         }
 
         self.close_abandoned(history).await?;
-        self.archive_current(history, self.missing_lock(history).await?).await
+        match self.missing_lock(history).await? {
+            Some(lock) => self.archive_with_missing_lock(history, lock).boxed().await,
+            None => self.archive_current(history, None).await,
+        }
     }
 
     /// For a current object that has no twin.
