@@ -5,6 +5,7 @@ import hashlib
 import itertools
 import json
 import os
+import shutil
 import zlib
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
@@ -479,6 +480,60 @@ def test_unfinished_uploads_count_in_a_homes_quota_but_not_beside_their_object(s
     fails("QuotaExceeded", begin, key="ann/second")
     with further_gateway(site, upload_expiry_s=1):
         wait_for("the upload has expired", lambda: os.listdir(homes.dir / "ann") == ["dir"])
+
+
+def begin_in_home(site, admin, ann):
+    """Ann may write only below the directory with the quota. Returns the bucket, that directory and an upload."""
+    homes = Bucket.from_mount(admin)
+    home = homes.dir / "home"
+    (home / "ann").mkdir(parents=True)
+    os.chown(home / "ann", 1001, 2000)
+    site.dfs("quota", "set", f"/{homes.name}/home", "--bytes", "4MiB")
+    return homes, home, homes.through(ann.s3).begin_upload("home/ann/key")
+
+
+def links_in(home):
+    return list(home.rglob(".dfs-uploads-*/*"))
+
+
+@pytest.mark.parametrize("change", ["chmod -R g+w", "chown -R 1002"])
+def test_an_abort_frees_a_homes_quota_after_a_change_of_its_permissions(site, admin, ann, change):
+    homes, home, upload = begin_in_home(site, admin, ann)
+    assert len(links_in(home)) == 1
+    run(*change.split(), home)
+
+    homes.through(ann.s3).abort_multipart_upload(Key=upload["Key"], UploadId=upload["UploadId"])
+    assert list(home.rglob("*")) == [home / "ann"]
+
+
+def test_the_sweep_frees_a_homes_quota_of_the_parts_of_ended_uploads(site, admin, ann):
+    homes, home, ended = begin_in_home(site, admin, ann)
+    site.dfs("snapshot", "create", f"/{homes.name}/home", "during")
+    homes.through(ann.s3).abort_multipart_upload(Key=ended["Key"], UploadId=ended["UploadId"])
+    site.dfs("snapshot", "restore", f"/{homes.name}/home", "during")
+    [orphan] = links_in(home)
+
+    homes.through(ann.s3).begin_upload("home/ann/running")
+    homes.write("home/objects/00001")
+    (home / "objects/00002").touch()
+    (home / "objects").rename(home / f".dfs-uploads-0-{'0' * 44}")
+    kept = set(links_in(home)) - {orphan}
+    assert len(kept) == 3
+
+    with further_gateway(site, lifecycle_day_s=1):
+        wait_for("the sweep has removed the links", lambda: not orphan.parent.exists())
+        orphan.parent.mkdir()
+        wait_for("the next pass has come", lambda: not orphan.parent.exists())
+    assert set(links_in(home)) == kept
+
+
+def test_the_parts_of_an_ended_upload_do_not_keep_a_bucket(site, admin, ann):
+    homes, _, _ = begin_in_home(site, admin, ann)
+    fails("BucketNotEmpty", homes.delete_bucket)
+
+    shutil.rmtree(homes.dir / ".dfs-uploads-1001")
+    homes.delete_bucket()
+    assert not homes.dir.exists()
 
 
 def test_concurrent_completions_make_one_version(site, admin, bucket):

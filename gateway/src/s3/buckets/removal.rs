@@ -5,10 +5,9 @@ use crate::files::{PART_PREFIX, found, is_reserved};
 use crate::s3::Store;
 use crate::s3::bucket::{ARCHIVE_NAME, Bucket, SETTINGS_NAME, Settings};
 use crate::s3::errors::{Result, refuse};
-use crate::s3::multipart::is_expired;
+use crate::s3::multipart::{is_charges, is_expired, remove_if_orphaned};
 use crate::s3::object::Object;
 use dfs_client::tree::{Page, Walk};
-use dfs_client::v1::DirEntry;
 use dfs_client::{ErrorCode, Inode, TEMPORARY_PREFIX};
 use dfs_proto::posix::attr::STICKY;
 use s3s::dto;
@@ -38,9 +37,10 @@ impl Store<'_> {
             refuse!(AccessDenied, "Only the bucket's owner may do this.");
         }
 
-        let leftovers = self.find_leftovers(&bucket).await?;
+        let (leftovers, charges) = self.find_leftovers(&bucket).await?;
         // The caller's unfinished uploads end with the bucket.
         self.staging(&bucket.dir).expire(0).await?;
+        self.remove_charges(&charges).await?;
 
         match self.remove_bucket(&root, &bucket, &leftovers).await {
             Err(crate::s3::errors::Error::FileSystem(error)) if error.code == ErrorCode::ErrorNotEmpty => {
@@ -48,6 +48,17 @@ impl Store<'_> {
             }
             removed => removed.map(|()| dto::DeleteBucketOutput {}),
         }
+    }
+
+    async fn remove_charges(&self, charges: &[Leftover]) -> Result<()> {
+        let tenants = &self.gateway.tenants;
+        for Leftover { parent, name, .. } in charges {
+            if !remove_if_orphaned(tenants.own_fs().await?, &tenants.own_inode(parent).await?, name).await? {
+                let name = String::from_utf8_lossy(name);
+                refuse!(BucketNotEmpty, "The bucket has a hidden directory {name} that is in use.");
+            }
+        }
+        Ok(())
     }
 
     async fn remove_bucket(&self, root: &Inode, bucket: &Bucket, leftovers: &[Leftover]) -> Result<()> {
@@ -63,10 +74,11 @@ impl Store<'_> {
         Ok(removed?)
     }
 
-    /// Each directory comes before its entries.
-    async fn find_leftovers(&self, bucket: &Bucket) -> Result<Vec<Leftover>> {
+    /// Each directory comes before its entries. The second list has the directories with the links of parts.
+    async fn find_leftovers(&self, bucket: &Bucket) -> Result<(Vec<Leftover>, Vec<Leftover>)> {
         let own_uploads = self.staging(&bucket.dir);
         let mut leftovers = Vec::new();
+        let mut charges = Vec::new();
         let mut walk = Walk::of(bucket.dir.clone(), ());
 
         while let Some(Page { dir: parent, entries, .. }) = walk.next_page().await {
@@ -75,9 +87,18 @@ impl Store<'_> {
             }
 
             let is_top = parent.attr().ino == bucket.dir.attr().ino;
-            for DirEntry { name, .. } in entries? {
-                let is_removed_later = (is_top && (name == SETTINGS_NAME || name == own_uploads.name()))
-                    || own_uploads.is_charges_name(&name);
+            for listed in entries? {
+                if is_charges(&listed) {
+                    charges.push(Leftover {
+                        parent: parent.clone(),
+                        name: listed.name.to_vec(),
+                        is_dir: true,
+                    });
+                    continue;
+                }
+
+                let name = listed.name;
+                let is_removed_later = is_top && (name == SETTINGS_NAME || name == own_uploads.name());
                 let Some(entry) = found(parent.child(&name).await)?.filter(|_| !is_removed_later) else {
                     continue;
                 };
@@ -93,7 +114,7 @@ impl Store<'_> {
                 }
             }
         }
-        Ok(leftovers)
+        Ok((leftovers, charges))
     }
 
     async fn check_leftover(&self, name: &[u8], entry: &Inode) -> Result<()> {

@@ -11,7 +11,7 @@ use crate::identities::{self, Identity};
 use crate::s3::Store;
 use crate::s3::bucket::{Bucket, OPEN_SETTINGS};
 use crate::s3::errors::{Result, refuse};
-use crate::s3::multipart::{Staging, is_expired};
+use crate::s3::multipart::{Staging, is_expired, remove_orphaned_charges};
 use crate::s3::record::Record;
 use crate::sorted_dirs::{SortedDirs, child, without_slash};
 use dfs_client::{FsResult, InodeNo};
@@ -47,7 +47,7 @@ async fn pass(gateway: &Gateway) -> FsResult<()> {
             tracing::warn!(%error, %root, "cannot list an identity's buckets for their lifecycle rules");
         }
     }
-    Ok(())
+    remove_orphaned_charges(tenants.own_fs().await?).await
 }
 
 async fn sweep_root(gateway: &Gateway, ino: InodeNo, uids: &BTreeSet<u32>) -> FsResult<()> {

@@ -15,6 +15,7 @@ mod completion;
 mod listing;
 mod staging;
 
+pub use charges::{is_charges, remove_if_orphaned, remove_orphaned_charges};
 pub use staging::{Staging, is_expired};
 
 use super::acl::Access;

@@ -5,7 +5,7 @@
 //! removes that user's directory on its own account. A mount can fill it too, so it gets the home's limits.
 //! The parts also count in the home itself: see [`Charges`].
 
-use super::charges::Charges;
+use super::charges::{self, Charges};
 use crate::files::found;
 use crate::now_ms;
 use crate::s3::Store;
@@ -29,7 +29,7 @@ const UPLOADS_MAX: u32 = 10_000;
 /// How often a step is repeated because a concurrent request has removed the empty directory, or added a
 /// part.
 const ATTEMPTS: usize = 8;
-const PARALLEL_REMOVALS: usize = 32;
+pub(super) const PARALLEL_REMOVALS: usize = 32;
 
 /// The uploads of one user in one bucket. All steps go by handle: a rename must not redirect the removals, which
 /// may run as root.
@@ -133,7 +133,9 @@ impl<'s> Staging<'s> {
             }
 
             if let Some(parent) = record.charged
-                && let Err(error) = Charges::create(self.fs, parent, &self.charges_name(&id)).await
+                && let Err(error) =
+                    Charges::create(self.own_fs().await?, parent, &self.charges_name(&id), self.fs.cred())
+                        .await
             {
                 self.remove(&id).await?;
                 return Err(error);
@@ -185,36 +187,36 @@ impl<'s> Staging<'s> {
         format!("{}-{id}", self.name)
     }
 
-    /// Whether this is the directory of the [`Charges`] of one of these uploads.
-    pub fn is_charges_name(&self, name: &[u8]) -> bool {
-        name.starts_with(self.charges_name("").as_bytes())
-    }
-
     pub(super) async fn charges(&self, id: &str, record: &Record) -> FsResult<Option<Charges>> {
         let Some(parent) = record.charged else { return Ok(None) };
         Charges::find(self.fs, parent, &self.charges_name(id), self.uid).await
     }
 
-    /// `ErrorNotEmpty`: a part has just arrived.
-    async fn remove_charges(&self, id: &str, upload: &Inode) -> FsResult<()> {
-        let stored = found(upload.xattr(S3_XATTR).await)?.flatten().unwrap_or_default();
-        let record = Record::decode(&stored, upload.attr());
-        let Some(Charges { parent, dir }) = self.charges(id, &record).await? else { return Ok(()) };
-
-        found(self.empty(&dir).await)?;
-        found(parent.remove_dir(self.charges_name(id).as_bytes()).await).map(drop)
+    /// The gateway's own file system.
+    async fn own_fs(&self) -> FsResult<&FileSystem> {
+        match self.tenants {
+            Some(tenants) => tenants.own_fs().await,
+            None => Ok(self.fs),
+        }
     }
 
+    /// The links go last, so that none comes after them. The sweep removes those that an interruption leaves.
     pub async fn remove(&self, id: &str) -> FsResult<()> {
+        let Some(upload) = self.find(id).await? else { return Ok(()) };
+        let stored = found(upload.xattr(S3_XATTR).await)?.flatten().unwrap_or_default();
+        self.remove_upload(id).await?;
+
+        if let Some(parent) = Record::decode(&stored, upload.attr()).charged
+            && let Some(parent) = found(self.own_fs().await?.inode_by_number(InodeNo(parent)).await)?
+        {
+            charges::remove(&parent, self.charges_name(id).as_bytes()).await?;
+        }
+        Ok(())
+    }
+
+    async fn remove_upload(&self, id: &str) -> FsResult<()> {
         for _ in 0..ATTEMPTS {
             let Some(dir) = &self.find(id).await? else { return Ok(()) };
-
-            // They go first, because only the upload's record leads to them.
-            match self.remove_charges(id, dir).await {
-                Err(error) if error.code == ErrorCode::ErrorNotEmpty => continue,
-                removed => removed?,
-            }
-
             let parts = found(list_names(dir, |entry| entry.kind() == Kind::File).await)?.unwrap_or_default();
             futures::stream::iter(parts)
                 .map(|part| async move { found(dir.unlink(&part).await) })
@@ -316,7 +318,7 @@ fn format_id(now_ms: u64, random: u128) -> String {
 }
 
 /// A client's id becomes part of a path, and the sweep removes only directories with such a name.
-fn is_id(text: &str) -> bool {
+pub(super) fn is_id(text: &str) -> bool {
     text.len() == 12 + 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
@@ -334,7 +336,7 @@ fn idle_time(upload: &Attr, now: SystemTime) -> Duration {
     now.duration_since(upload.mtime.unwrap_or_default().to_system()).unwrap_or_default()
 }
 
-async fn list_names(dir: &Inode, is_wanted: impl Fn(&DirEntry) -> bool) -> FsResult<Vec<Bytes>> {
+pub(super) async fn list_names(dir: &Inode, is_wanted: impl Fn(&DirEntry) -> bool) -> FsResult<Vec<Bytes>> {
     let mut names = Vec::new();
     let mut cookie = Some(0);
     while let Some(after) = cookie {
