@@ -238,7 +238,7 @@ def test_a_failed_upload_leaves_the_file_of_another_writer(site):
 
     url = f"{os.environ['DFS_WEBDAV_URL']}/{bucket.name}/key"
     assert request("PUT", url, body(), user.basic | {"If-None-Match": "*"}).status == 412
-    assert bucket.read("key") == other
+    assert (bucket.dir / "key").read_bytes() == other
 
 
 def test_a_refused_upload_to_a_file_with_a_webdav_lock_is_not_stored(site):
