@@ -34,7 +34,10 @@ fn merge_identity(row: &mut IdentityRow, known: &IdentityRow, level: FeatureLeve
         row.revoked_ms = known.revoked_ms;
     }
     if level >= FeatureLevel::V8 {
-        row.renewed_ms = row.renewed_ms.max(known.renewed_ms);
+        if known.renewed_ms > row.renewed_ms {
+            row.renewed_ms = known.renewed_ms;
+            row.grace_served_ms = 0;
+        }
         row.superseding_ms = row.superseding_ms.max(known.superseding_ms);
         row.has_copies |= known.has_copies;
     }
@@ -225,6 +228,14 @@ mod tests {
         let corrected = |level| corrected_identity(Some(&IdentityRow::default()), &known, level);
         assert_eq!(corrected(FeatureLevel::V7), None);
         assert_eq!(corrected(FeatureLevel::V8), Some(known));
+    }
+
+    #[test]
+    fn a_newer_renewal_gets_its_whole_grace_period() {
+        let row = IdentityRow { renewed_ms: 5, grace_served_ms: 3, ..IdentityRow::default() };
+        let renewed = |renewed_ms| IdentityRow { renewed_ms, ..IdentityRow::default() };
+        assert_eq!(corrected_identity(Some(&row), &renewed(9), FeatureLevel::V8), Some(renewed(9)));
+        assert_eq!(corrected_identity(Some(&row), &renewed(5), FeatureLevel::V8), None);
     }
 
     #[test]
