@@ -95,8 +95,15 @@ impl AccessControl {
 
     /// The daemons learn of it first: a repeat after a failover would find no row.
     pub async fn withdraw_link(&self, link: ShareLinkRow) -> Result<(), Status> {
+        let id = link.id.unwrap_or_default();
         self.note_withdrawal(link);
-        self.spread_revocations("the link is not withdrawn yet").await
+        self.spread_revocations("the link is not withdrawn yet").await?;
+
+        // An exchange removes the row only at its end, which a daemon that hangs delays.
+        if sharing::link(&*self.namespace.kv(), id).map_err(internal)?.is_some() {
+            self.propose(removal(vec![id])).await?;
+        }
+        Ok(())
     }
 }
 

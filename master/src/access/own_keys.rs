@@ -2,12 +2,18 @@
 //! credentials. A replacement ends all access that the old key has given, in one command.
 
 use super::mount_rules::{self, MountError};
+use super::revocation::keeper::SPREAD_WAIT;
 use super::{AccessControl, internal};
 use crate::state::access::sharing;
 use crate::state::audit;
 use dfs_proto::access::id_of_key;
 use dfs_proto::v1::{self, AccessKey, Certificates, IdentityKeysRow, IdentityRow};
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
 use tonic::Status;
+
+/// How long a replacement waits for the chunk daemons in all. It ends before a gateway gives up.
+const REPLACE_WAIT: Duration = SPREAD_WAIT.saturating_add(Duration::from_secs(1));
 
 impl AccessControl {
     pub(super) fn keys_row(&self, identity: u64) -> Result<IdentityKeysRow, Status> {
@@ -68,7 +74,8 @@ impl AccessControl {
             return Err(Status::invalid_argument("the salt of a new secret key is not 0"));
         }
 
-        // A failure after the change would leave the caller without the new key.
+        // Only a failure before the change leaves the caller with a valid key.
+        let deadline = Instant::now() + REPLACE_WAIT;
         if self.keys_row(owner)?.salt != request.salt {
             self.spread_revocations("the secret key was not replaced").await?;
         }
@@ -89,7 +96,12 @@ impl AccessControl {
         });
 
         let key = replacement.await?;
-        self.spread_revocations("the secret key is replaced, but a restore could undo that").await?;
+
+        // The old key has ended, so the caller gets the new one in any case. The job goes on trying.
+        let spread = timeout_at(deadline, self.spread_revocations("the secret key is replaced")).await;
+        if !matches!(spread, Ok(Ok(()))) {
+            tracing::warn!(owner, "a restore could undo a new secret key until a chunk daemon has stored it");
+        }
         Ok(key)
     }
 

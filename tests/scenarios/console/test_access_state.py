@@ -4,6 +4,10 @@ import hmac
 import json
 import shutil
 import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+
+import pytest
 
 from harness.basics import wait_for
 from harness.local import LocalCluster
@@ -12,8 +16,8 @@ from scenarios.gateway.site import User
 from .access import ask, download, send, share
 
 
-def start(sandbox, settings):
-    site = LocalCluster(sandbox, settings, gateway=True).up("--chunkds", 1)
+def start(sandbox, settings, daemons=1):
+    site = LocalCluster(sandbox, settings, gateway=True).up("--chunkds", daemons)
     sandbox.cleanup.callback(site.down, "--force")
     for name in ("file", "replaced"):
         (site.top / name).write_text("shared")
@@ -101,6 +105,55 @@ def test_nothing_is_withdrawn_or_replaced_until_a_chunk_daemon_has_stored_it(san
 
     site.up()
     wait_for("the withdrawal completes", lambda: download(link) == 401)
+    assert user.dav("GET", "/file").status == 200
+
+
+def run_while_daemons_hang_in_turn(site, action, subjects):
+    """Runs four actions for each of four daemons that hang, so some wait for four exchanges. The fifth answers."""
+    directory = site.home / "data/chunkd-5"
+    file = wait_for("the last daemon has a list", lambda: next(directory.rglob("REVOCATIONS"), None))
+    running = []
+
+    with ExitStack() as stack, ThreadPoolExecutor(len(subjects)) as pool:
+        for turn in range(4):
+            before = file.read_bytes()
+            stack.enter_context(site.frozen(f"chunkd-{turn + 1}"))
+            running += [pool.submit(action, subject) for subject in subjects[turn::4]]
+            wait_for("the next exchange has begun", lambda before=before: file.read_bytes() != before)
+        for future in running:
+            future.result()
+
+
+@pytest.mark.parametrize("level", [7, 8])
+def test_daemons_that_hang_in_turn_fail_no_revocation(sandbox, level):
+    site, _ = start(sandbox, {"initial_level": level}, daemons=5)
+    names = [f"stolen-{number}" for number in range(16)]
+    for name in names:
+        site.dfs("access", "create", name, "--out", site.work / name)
+
+    run_while_daemons_hang_in_turn(site, lambda name: site.dfs("access", "revoke", name), names)
+
+
+def test_daemons_that_hang_in_turn_fail_no_withdrawal(sandbox):
+    site, _ = start(sandbox, {}, daemons=5)
+    owners = [User(site, "admin") for _ in range(16)]
+
+    def withdraw(subject):
+        owner, link = subject
+        ask(owner, "POST", "withdraw-link", id=link["id"])
+        assert download(link) == 401
+
+    run_while_daemons_hang_in_turn(site, withdraw, [(owner, share(owner, "/file")) for owner in owners])
+
+
+def test_a_user_keeps_the_secret_key_while_all_daemons_hang(sandbox):
+    site, user = start(sandbox, {})
+    ask(User(site, "admin"), "POST", "sign-out")
+    before = site.json("access", "key", "ann")
+
+    with site.frozen("chunkd-1"):
+        assert send(user, "POST", "replace-secret").status == 503
+    assert site.json("access", "key", "ann") == before
     assert user.dav("GET", "/file").status == 200
 
 

@@ -17,12 +17,14 @@ use prost::Message;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tonic::Status;
 
 /// How long a revocation waits for a daemon to store it. That outlasts a call to one that hangs, and ends
 /// before a client gives up.
-const SPREAD_WAIT: Duration = store::CALL_TIMEOUT.saturating_add(Duration::from_secs(1));
+pub(in crate::access) const SPREAD_WAIT: Duration =
+    store::CALL_TIMEOUT.saturating_add(Duration::from_secs(1));
 const SPREAD_PAUSE: Duration = Duration::from_millis(250);
 /// The pause before a daemon that has failed is asked again.
 const RETRY: Duration = Duration::from_secs(10);
@@ -35,6 +37,10 @@ const CORRECTED: Total = Total("corrected_rows");
 pub struct Keeper {
     /// Withdrawn links that are not in the list yet. No other lock is taken under it.
     withdrawn: parking_lot::Mutex<Vec<ShareLinkRow>>,
+    /// The number of the last request to spread the list.
+    requested: AtomicU64,
+    /// The last request after which a daemon has stored the list. It rises while a pass waits for the others.
+    served: AtomicU64,
     /// Held during a pass. It is taken before `AccessControl::changing`.
     exchange: tokio::sync::Mutex<Exchange>,
 }
@@ -51,7 +57,7 @@ struct Exchange {
     is_keyring_corrected: bool,
     /// Withdrawn links whose rows stay until a daemon has the list.
     withdrawing: Vec<LinkId>,
-    /// The list of each daemon that was read in this term. None: its data directories differ.
+    /// The list of each daemon that was read in this term. None: it must be written again.
     stored: BTreeMap<u64, Option<Bytes>>,
     /// In time since boot.
     retry_at: BTreeMap<u64, Duration>,
@@ -89,7 +95,8 @@ impl AccessControl {
         self.keeper.withdrawn.lock().push(link);
     }
 
-    /// Gives the daemons the list before a revocation is acknowledged.
+    /// Gives the daemons the list before a revocation is acknowledged. It is written even if it is unchanged,
+    /// so success shows that a daemon answers now.
     ///
     /// # Errors
     /// None has stored it in time. The message begins with `outcome`. The job goes on trying.
@@ -98,17 +105,29 @@ impl AccessControl {
             return Ok(());
         }
 
+        let request = self.keeper.requested.fetch_add(1, Ordering::SeqCst) + 1;
         let spread = async {
             while !self.exchange_lists().await? {
                 tokio::time::sleep(SPREAD_PAUSE).await;
             }
             Ok(())
         };
-        tokio::time::timeout(SPREAD_WAIT, spread).await.unwrap_or_else(|_| {
-            Err(Status::deadline_exceeded(format!(
-                "{outcome}: no chunk daemon has stored the revocation list; start one, or see `dfs jobs`"
-            )))
-        })
+        if let Ok(result) = tokio::time::timeout(SPREAD_WAIT, spread).await {
+            return result;
+        }
+
+        if self.keeper.served.load(Ordering::SeqCst) >= request || !self.needs_daemon()? {
+            return Ok(());
+        }
+        Err(Status::deadline_exceeded(format!(
+            "{outcome}: no chunk daemon has stored the revocation list; start one, or see `dfs jobs`"
+        )))
+    }
+
+    /// A daemon without a credential cannot tell who calls. One below level 8 may lack the service.
+    fn needs_daemon(&self) -> Result<bool, Status> {
+        let daemons = state::nodes(&*self.namespace.kv()).map_err(internal)?;
+        Ok(!daemons.is_empty() && self.master.requires_authentication() && self.level()? >= FeatureLevel::V8)
     }
 
     /// Returns whether the list is safe: a daemon has it, or none can be expected to.
@@ -118,9 +137,7 @@ impl AccessControl {
         exchange.retry_at.retain(|_, at| now < *at);
 
         let mut daemons = state::nodes(&*self.namespace.kv()).map_err(internal)?;
-        // A daemon without a credential cannot tell who calls. One below level 8 may lack the service.
-        let needs_daemon =
-            !daemons.is_empty() && self.master.requires_authentication() && self.level()? >= FeatureLevel::V8;
+        let needs_daemon = self.needs_daemon()?;
         daemons.retain(|daemon| {
             self.namespace.chunks.nodes.is_attached(NodeId(daemon.node))
                 && !exchange.retry_at.contains_key(&daemon.node)
@@ -128,8 +145,14 @@ impl AccessControl {
 
         self.read_lists(exchange, &daemons).await?;
         self.correct_state(exchange).await?;
+
+        // It is read first, so the list has all that came before this request.
+        let request = self.keeper.requested.load(Ordering::SeqCst);
+        if request > self.keeper.served.load(Ordering::SeqCst) {
+            exchange.stored.values_mut().for_each(|stored| *stored = None);
+        }
         self.update_list(exchange)?;
-        self.replace_lists(exchange, daemons.clone()).await?;
+        self.replace_lists(exchange, daemons.clone(), request).await?;
 
         let current = Some(exchange.signed.clone());
         if needs_daemon && !daemons.iter().any(|daemon| exchange.stored.get(&daemon.node) == Some(&current)) {
@@ -286,7 +309,12 @@ impl AccessControl {
         Ok(())
     }
 
-    async fn replace_lists(&self, exchange: &mut Exchange, mut daemons: Vec<NodeRow>) -> Result<(), Status> {
+    async fn replace_lists(
+        &self,
+        exchange: &mut Exchange,
+        mut daemons: Vec<NodeRow>,
+        request: u64,
+    ) -> Result<(), Status> {
         let signed = exchange.signed.clone();
         daemons.retain(|daemon| {
             exchange.stored.get(&daemon.node).is_some_and(|stored| stored.as_ref() != Some(&signed))
@@ -305,7 +333,10 @@ impl AccessControl {
         let mut replies = futures::stream::iter(daemons).map(replace).buffer_unordered(AT_ONCE);
         while let Some((node, reply)) = replies.next().await {
             match reply {
-                Ok(()) => drop(exchange.stored.insert(node, Some(signed.clone()))),
+                Ok(()) => {
+                    exchange.stored.insert(node, Some(signed.clone()));
+                    self.keeper.served.store(request, Ordering::SeqCst);
+                }
                 Err(error) => self.postpone(exchange, node, error),
             }
         }
