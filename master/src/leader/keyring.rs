@@ -132,11 +132,13 @@ async fn encrypt_if_set(master: &MasterContext, checks_masters: bool) -> LeaderR
 pub struct Generation {
     pub data_key: u32,
     pub version: u64,
+    /// The fingerprint.
+    pub wrapping_key: u64,
 }
 
 impl Generation {
     pub fn of(row: &KeyringRow) -> Self {
-        Self { data_key: keyring::current(row), version: row.version }
+        Self { data_key: keyring::current(row), version: row.version, wrapping_key: row.wrapping_key }
     }
 }
 
@@ -152,20 +154,46 @@ pub async fn catch_up(leader: &LeaderState, newest: Generation) -> LeaderResult<
 
     // No master may be added between the check of the masters and the change.
     let _changing = leader.upgrades.changing.lock().await;
-    let row = read()?;
-    let added = if keyring::current(&row) < newest.data_key { Some(newest.data_key + 1) } else { None };
-
-    let wrapping = newest_wrapping_key(master).await.map_err(FsError::from)?;
-    if wrapping.fingerprint().0 != row.wrapping_key {
-        check_masters(master, wrapping.fingerprint()).await.map_err(FsError::from)?;
-    } else if added.is_none() {
+    let mut row = read()?;
+    if Generation::of(&row) >= newest {
         return Ok(false);
     }
 
-    let op = successor(master, row, &wrapping, added).map_err(FsError::from)?;
-    master.system(op).await?;
+    let wrapping = wrapping_key_after_restore(master, &row, newest).await.map_err(FsError::from)?;
+    if wrapping.fingerprint().0 != row.wrapping_key {
+        check_masters(master, wrapping.fingerprint()).await.map_err(FsError::from)?;
+    }
+
+    // A command raises the version by one. If it stayed behind, the next rotation would count as the older.
+    while Generation::of(&row) < newest {
+        let added = if keyring::current(&row) < newest.data_key { Some(newest.data_key + 1) } else { None };
+        let op = successor(master, row, &wrapping, added).map_err(FsError::from)?;
+        master.system(op).await?;
+        row = read()?;
+    }
+
     tracing::warn!(wrapping_key = %wrapping.fingerprint(), "replaced the keys that a restore had brought back");
     Ok(true)
+}
+
+/// The wrapping key of `newest`, from any line. If that is lost, a new first line takes its place.
+async fn wrapping_key_after_restore(
+    master: &MasterContext,
+    restored: &KeyringRow,
+    newest: Generation,
+) -> Result<WrappingKey, KeyError> {
+    let wanted = Fingerprint(newest.wrapping_key);
+    let loaded = master.keys.reload(&master.env).await?;
+    let named = loaded.iter().find(|key| key.fingerprint() == wanted);
+    let substitute = loaded.first().filter(|key| key.fingerprint().0 != restored.wrapping_key);
+
+    named.or(substitute).cloned().ok_or_else(|| {
+        let source = &master.keys.config.source;
+        KeyError(format!(
+            "the restore has brought back earlier keys, and the newest wrapping key {wanted} is not in \
+             {source}: add it on every master, or add a new key as the first line"
+        ))
+    })
 }
 
 /// The first wrapping key that this master's settings give now.

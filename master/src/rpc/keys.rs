@@ -55,6 +55,9 @@ fn read_keyring(term: &Subsystems) -> io::Result<KeyringRow> {
 /// Commits a new keyring. False: there is nothing to change.
 async fn change(term: &Subsystems, action: Action) -> Result<bool, Status> {
     let master = &term.leader.master;
+    // A change must follow those that a restore has undone, or it would count as the older.
+    term.access.correct_keyring().await?;
+
     // No master may be added between the check of the masters and the change.
     let _changing = term.leader.upgrades.changing.lock().await;
     let mut row = read_keyring(term)?;

@@ -13,6 +13,7 @@ from harness.local import LocalCluster
 from .joined_cluster import JoinedCluster
 
 LIFETIME_SECONDS = 10
+KEY_FILE = Path("etc/master-1/wrapping.key")
 
 
 def master(cluster, *arguments):
@@ -140,17 +141,60 @@ def test_a_restore_does_not_turn_encryption_off(sandbox):
     wait_for("the daemons have told the master", lambda: cluster.json("keys", "ls")["encrypted"])
 
 
-def test_a_restored_cluster_drops_a_wrapping_key_that_was_rotated_out(cluster):
-    master(cluster, "backup", "backup")
-    key_file = Path("etc/master-1/wrapping.key")
-    key_file.write_text(f"{os.urandom(32).hex()}\n{key_file.read_text()}")
-    cluster.dfs("keys", "rotate", "--wrapping-key")
-    rotated = cluster.json("keys", "ls")
+def rotate_wrapping_key(cluster, *options):
+    """Returns the new key, which is then the only one in the file."""
+    key = f"{os.urandom(32).hex()}\n"
+    KEY_FILE.write_text(key)
+    cluster.dfs("keys", "rotate", *options)
+    return key
 
+
+def wrapping_key(cluster):
+    return cluster.json("keys", "ls")["wrapping_key"]
+
+
+@pytest.mark.parametrize(("options", "current"), [(["--wrapping-key"], 1), ([], 4)], ids=["wrapping key", "both keys"])
+def test_a_restored_cluster_takes_the_newest_wrapping_key_from_any_line(cluster, options, current):
+    master(cluster, "backup", "backup")
+    leaked = KEY_FILE.read_text()
+    rotate_wrapping_key(cluster, *options)
+    newest = rotate_wrapping_key(cluster, *options)
+    fingerprint = wrapping_key(cluster)
+
+    KEY_FILE.write_text(f"{leaked}\n{newest}")
     restore(cluster, "backup")
     cluster.start("master-1")
+    cluster.wait_ready()
+    assert (wrapping_key(cluster), cluster.json("keys", "ls")["current"]) == (fingerprint, current)
+
+    # Neither a new first line nor an election changes the keys, and a later rotation counts as the newest.
+    KEY_FILE.write_text(f"{os.urandom(32).hex()}\n{newest}")
+    cluster.restart("master-1")
+    assert wrapping_key(cluster) == fingerprint
+    cluster.dfs("keys", "rotate", "--wrapping-key")
+    rotated = wrapping_key(cluster)
+    cluster.restart("master-1")
+    assert wrapping_key(cluster) == rotated != fingerprint
+
+
+def test_a_restored_cluster_asks_for_the_newest_wrapping_key_or_a_new_one(cluster):
+    master(cluster, "backup", "backup")
+    leaked = KEY_FILE.read_text()
+    rotate_wrapping_key(cluster)
+    missing = f"the newest wrapping key {wrapping_key(cluster)} is not in"
+
+    KEY_FILE.write_text(leaked)
+    restore(cluster, "backup")
+    cluster.start("master-1")
+    cluster.wait_ready()
+    cluster.refused(1, missing, "keys", "rotate")
+    wait_for("the job reports it", lambda: missing in cluster.dfs("--json", "jobs").stdout)
     restored = cluster.json("keys", "ls")
-    assert (restored["wrapping_key"], restored["current"]) == (rotated["wrapping_key"], 1)
+    assert restored["current"] == 1
+
+    KEY_FILE.write_text(f"{os.urandom(32).hex()}\n")
+    wait_for("the keys are replaced", lambda: cluster.json("keys", "ls")["current"] == 3)
+    assert wrapping_key(cluster) != restored["wrapping_key"]
 
 
 @pytest.fixture

@@ -259,7 +259,7 @@ impl AccessControl {
     }
 
     /// It holds no lock during the change, which may wait for a key command and for the other masters.
-    async fn correct_keyring(&self) -> LeaderResult {
+    pub async fn correct_keyring(&self) -> LeaderResult {
         let newest = {
             let exchange = self.keeper.exchange.lock().await;
             if exchange.is_keyring_corrected {

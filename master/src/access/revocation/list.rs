@@ -133,7 +133,11 @@ impl List {
         other.keys.iter().for_each(|row| self.add_keys(row));
         other.withdrawn_links.iter().for_each(|link| self.add_withdrawn(link));
 
-        let keyring = Generation { data_key: other.data_key, version: other.keyring_version };
+        let keyring = Generation {
+            data_key: other.data_key,
+            version: other.keyring_version,
+            wrapping_key: other.wrapping_key,
+        };
         self.keyring = self.keyring.max(keyring);
     }
 
@@ -162,6 +166,7 @@ impl List {
             withdrawn_links: self.withdrawn_links().collect(),
             data_key: self.keyring.data_key,
             keyring_version: self.keyring.version,
+            wrapping_key: self.keyring.wrapping_key,
         };
         let body = list.encode_to_vec();
         let mac: [u8; MAC_BYTES] = key.mac(&purpose(history, seed), &body);
@@ -194,7 +199,8 @@ mod tests {
     #[test]
     fn only_this_clusters_masters_can_make_a_list() {
         let key = ClusterKey::new(&[1; 32]).unwrap();
-        let list = List { keyring: Generation { data_key: 2, version: 3 }, ..listed(&revoked(Role::User)) };
+        let keyring = Generation { data_key: 2, version: 3, wrapping_key: 4 };
+        let list = List { keyring, ..listed(&revoked(Role::User)) };
         let signed = list.sign(&key, "history", b"seed");
         let seeds = [Bytes::new(), "seed".into()];
 
