@@ -133,6 +133,13 @@ impl ChunkManager {
         self.leader.master.cluster().map_or(0, |cluster| cluster.data_key)
     }
 
+    /// Data under a key below this one is to be rewritten. It is 0 from a restore until `forget-newer`,
+    /// because a newer backup may need the old chunks, and this state lacks its hold.
+    pub fn rewrite_below_key(&self) -> u32 {
+        let Ok(cluster) = self.leader.master.cluster() else { return 0 };
+        if cluster.newer.is_empty() { cluster.data_key } else { 0 }
+    }
+
     /// Whether any inode has had an erasure or tier policy. Until then, no job looks at policies.
     pub fn uses_forms(&self) -> bool {
         self.leader.master.cluster().is_ok_and(|cluster| cluster.uses_forms)

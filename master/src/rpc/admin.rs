@@ -176,6 +176,7 @@ impl v1::admin_server::Admin for AdminService {
         self.master.system(op).await?;
         // The daemons reconnect at once and send full chunk reports.
         term.chunks.nodes.detach_all();
+        term.chunks.scanner.request_scan();
         tracing::info!("chunks created after the restored backup are no longer retained");
         Ok(Response::new(v1::ForgetNewerReply {}))
     }

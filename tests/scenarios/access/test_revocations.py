@@ -123,10 +123,42 @@ def test_a_restored_cluster_writes_with_no_key_that_was_rotated_out(cluster):
     assert cluster.json("keys", "ls")["current"] == 3
 
     cluster.start("chunkd-1")
+    master(cluster, "forget-newer")
     cluster.wait_all_under_key(3)
     assert cluster.dfs("cat", "/file").stdout == "data" * 100_000
     cluster.restart("master-1")
     assert cluster.json("keys", "ls")["current"] == 3
+
+
+def test_a_restored_cluster_keeps_the_chunks_of_earlier_keys_for_a_newer_backup(cluster):
+    def has_data_under_first_key():
+        return any(key["id"] == 1 and key["bytes"] for key in cluster.json("keys", "ls")["keys"])
+
+    def is_rewrite_deferred():
+        return "get the current key only after" in cluster.dfs("status", check=False).stdout
+
+    cluster.environment["DFS_MASTER__COMPACT_AFTER_S"] = "3600"
+    cluster.restart("master-1")
+    cluster.wait_ready()
+    cluster.dfs("put", "-", "/old", input="old" * 100_000)
+    master(cluster, "backup", "older")
+    cluster.dfs("keys", "rotate")
+    cluster.dfs("put", "-", "/new", input="new" * 100_000)
+    master(cluster, "backup", "newer")
+
+    restore(cluster, "older")
+    cluster.environment["DFS_MASTER__COMPACT_AFTER_S"] = "0"
+    cluster.start("master-1")
+    cluster.wait_ready()
+    wait_for("the leader has decided", lambda: is_rewrite_deferred() or not has_data_under_first_key())
+    assert cluster.status()["compaction"]["waiting"] == 0
+    assert has_data_under_first_key()
+
+    restore(cluster, "newer")
+    cluster.start("master-1")
+    cluster.wait_ready()
+    for name in ("old", "new"):
+        assert cluster.dfs("cat", f"/{name}").stdout == name * 100_000
 
 
 def test_a_restore_does_not_turn_encryption_off(sandbox):

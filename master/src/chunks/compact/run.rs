@@ -167,7 +167,7 @@ impl Compactor {
         let compactions = &self.queue;
         let now = manager.now();
         let mut chunks = Vec::new();
-        let current_key = manager.current_key();
+        let below_key = manager.rewrite_below_key();
 
         let mut verdicts = BTreeMap::new();
         for id in compactions.due(&manager.rewrites, now, manager.leader.master.settings.compact_after) {
@@ -177,7 +177,7 @@ impl Compactor {
                 continue;
             }
 
-            match replicas::read(manager, id).filter(|chunk| plan::needs_rewrite(chunk, current_key)) {
+            match replicas::read(manager, id).filter(|chunk| plan::needs_rewrite(chunk, below_key)) {
                 Some(chunk) => chunks.push(chunk),
                 None => compactions.inner().waiting.forget(id),
             }

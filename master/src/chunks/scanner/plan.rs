@@ -31,6 +31,8 @@ pub struct ScanSummary {
     pub dependence: Dependence,
     /// Bytes of all replicas of the chunks that only backups hold.
     pub held_bytes: u64,
+    /// Chunks with live bytes under an earlier key, whose rewrite waits for `forget-newer`.
+    pub deferred_rewrites: u64,
     /// The data by form.
     pub forms: Vec<FormUsage>,
 }

@@ -121,6 +121,7 @@ impl ChunkScanner {
         let candidates = manager.nodes.candidates();
         let targets = MoveTargets::new(&candidates);
         let current_key = manager.current_key();
+        let below_key = manager.rewrite_below_key();
         let uses_forms = manager.uses_forms();
         let merge_delay = manager.leader.master.settings.compact_after;
 
@@ -141,7 +142,10 @@ impl ChunkScanner {
             if has_old_quorum || has_old_key || should_seal(manager, chunk, &candidates) {
                 manager.tasks.seal(id, false);
             }
-            self.compactions.note(chunk, current_key, manager.now());
+            self.compactions.note(chunk, below_key, manager.now());
+            if chunk.live > 0 && (below_key..current_key).contains(&chunk.data_key) {
+                scan.summary.deferred_rewrites += 1;
+            }
 
             let is_sealed = chunk.phase() == Phase::Sealed;
             if is_sealed && is_needed {

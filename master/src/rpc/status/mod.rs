@@ -272,6 +272,15 @@ fn warn_of_chunks(
         }
     }
 
+    if scan_summary.deferred_rewrites > 0 {
+        warnings.push(
+            Concern::UnknownChunks,
+            format!(
+                "{} chunks get the current key only after `dfs-master forget-newer`",
+                scan_summary.deferred_rewrites
+            ),
+        );
+    }
     if scan_summary.unavailable > 0 {
         warnings.push(
             Concern::LostChunks,
