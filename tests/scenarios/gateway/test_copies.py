@@ -56,6 +56,18 @@ def test_a_copy_is_closed_to_whom_its_source_denies(ann, protocol, has_default_a
         assert (ben_reads(source), ben_reads(bucket.dir / "to" / name)) == (is_readable, is_readable), name
 
 
+@pytest.mark.parametrize("protocol", PROTOCOLS)
+def test_a_user_whom_the_source_denies_cannot_change_the_copy(ann, protocol):
+    bucket = team_bucket(ann)
+    run("setfacl", "-m", "d:u:1002:rwx", bucket.dir)
+    for key in ("from/file", "to/other"):
+        bucket.write(key)
+    run("setfacl", "--set", "u::rw,u:1002:-,g::r,o::r", bucket.dir / "from/file")
+
+    copy(ann, protocol, bucket, "file")
+    assert (bucket.dir / "to/file").stat().st_mode & 0o077 == 0
+
+
 @pytest.mark.parametrize("protocol", ["webdav", "console"])
 def test_the_copy_of_a_folder_is_closed_to_whom_that_denies(ann, protocol):
     bucket = Bucket.from_mount(ann, uid=1001, gid=2000)

@@ -3,7 +3,7 @@
 //! As with `cp` and with Amazon's CopyObject, a copy does not get its source's ACL, but the permissions of a
 //! new file in its directory. Its mode then loses whatever would open it to users whom the source shuts out.
 
-use super::grants::{Grantee, READ};
+use super::grants::{Grantee, READ, WRITE};
 use super::posix::{Access, SEARCH};
 use dfs_client::v1::SetAttr;
 use dfs_client::{Attr, FsResult, Inode};
@@ -66,10 +66,12 @@ impl Permissions {
             denied |= (denied & 0o007) << 3;
         }
 
-        // A mode cannot single anybody out, so the group and others both lose such a right.
+        // A mode cannot single anybody out, so the group and others both lose such a right. Those who may
+        // not read the copy may not change it either.
         for &(grantee, withheld) in &self.denied {
             let gained = most_rights(access, copy, grantee) & withheld;
-            denied |= gained << 3 | gained;
+            let lost = if gained & READ == 0 { gained } else { gained | WRITE };
+            denied |= lost << 3 | lost;
         }
         copy.mode & !denied
     }
