@@ -38,6 +38,17 @@ def test_a_removed_bucket_returns_with_its_rules_and_its_default_retention(site,
     assert bucket.head_object(Key="key")["ObjectLockRetainUntilDate"] > after(hours=23)
 
 
+def test_a_bucket_that_its_user_has_restored_keeps_its_versions_on_a_mount(site, ann):
+    bucket = Bucket.from_mount(ann, uid=1001, gid=2000).versioned()
+    versions = [bucket.write("key", body) for body in (b"first", b"second")]
+    as_ann = ["--credential", site.work / f"{ann.name}.credential"]
+    site.dfs(*as_ann, "rm", "-r", f"/{bucket.name}")
+    site.dfs(*as_ann, "trash", "restore", f"/{bucket.name}")
+
+    assert run("rm", "-rf", bucket.dir, check=False).returncode != 0
+    assert bucket.versions() == versions[::-1]
+
+
 def test_a_deleted_bucket_returns_with_its_rules(site, bucket):
     with_rules(bucket).delete_bucket()
     site.dfs("trash", "restore", "--all", f"/{bucket.name}")

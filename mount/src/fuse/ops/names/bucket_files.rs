@@ -9,7 +9,7 @@
 use crate::fuse::state::MountState;
 use dfs_client::bucket_marks::{ARCHIVE_XATTR, COPY_XATTR, SETTINGS_XATTR};
 use dfs_proto::tree::{S3_ARCHIVE, S3_DIRECTORY_VERSION, S3_FILE_VERSION, S3_SETTINGS};
-use dfs_proto::v1::{Attr, Cred, ErrorCode};
+use dfs_proto::v1::{Attr, Cred, ErrorCode, Kind};
 use dfs_proto::{FsError, FsResult, InodeNo};
 
 fn is_version(name: &[u8]) -> bool {
@@ -27,7 +27,12 @@ impl MountState {
         let Some(file) = self.entry_of(cred, dir, name).await? else { return Ok(()) };
 
         // A delete marker has no xattr, so its archive decides.
-        let marked = if is_version(name) { self.archive_around(cred, dir).await? } else { Some(file) };
+        let mut marked = if is_version(name) { self.archive_around(cred, dir).await? } else { Some(file) };
+
+        // Only root can restore an archive's xattr, so the settings beside it decide then.
+        if let Some(archive) = marked.filter(|attr| attr.bare && attr.kind() == Kind::Dir) {
+            marked = self.entry_of(cred, InodeNo(archive.parent), S3_SETTINGS).await?;
+        }
         let Some(marked) = marked.filter(|attr| !attr.bare) else { return Ok(()) };
         match self.client.getxattr(cred, InodeNo(marked.ino), COPY_XATTR).await {
             Err(error) if matches!(error.code, ErrorCode::ErrorNoData | ErrorCode::ErrorAccess) => {}
