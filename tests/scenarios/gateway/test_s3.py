@@ -515,10 +515,12 @@ def test_the_sweep_frees_a_homes_quota_of_the_parts_of_ended_uploads(site, admin
 
     homes.through(ann.s3).begin_upload("home/ann/running")
     homes.write("home/objects/00001")
-    (home / "objects/00002").touch()
+    homes.write("home/objects/00003")
+    for name in ("00002", "00003"):
+        (home / "objects" / name).touch()
     (home / "objects").rename(home / f".dfs-uploads-0-{'0' * 44}")
     kept = set(links_in(home)) - {orphan}
-    assert len(kept) == 3
+    assert len(kept) == 4
 
     with further_gateway(site, lifecycle_day_s=1):
         wait_for("the sweep has removed the links", lambda: not orphan.parent.exists())

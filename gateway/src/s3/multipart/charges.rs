@@ -116,11 +116,11 @@ pub(super) async fn remove(parent: &Inode, name: &[u8]) -> FsResult<bool> {
     }
 }
 
-/// A part has a record, but unlike an object no place.
+/// A part has a valid record, but unlike an object no place.
 async fn unlink_part(dir: &Inode, name: &[u8]) -> FsResult<()> {
     let file = dir.child(name).await?;
     let Some(stored) = file.xattr(S3_XATTR).await? else { return Ok(()) };
-    if Record::decode(&stored, file.attr()).content.unwrap_or_default().place.is_empty() {
+    if Record::decode(&stored, file.attr()).content.is_some_and(|content| content.place.is_empty()) {
         dir.unlink(name).await?;
     }
     Ok(())
