@@ -25,11 +25,12 @@ use crate::leader::job::JobSet;
 use crate::leader::{LeaderError, store_failed};
 use crate::namespace::state::Namespace;
 use crate::state;
-use dfs_proto::FeatureLevel;
 use dfs_proto::v1::{self, AccessRow, Certificates, ErrorCode, IdentityRow, Role, TokenPolicy, system};
+use dfs_proto::{FeatureLevel, InodeNo};
 use dfs_transport::tls::Subject;
 use dfs_transport::tls::authority::Authorities;
 use revocation::keeper::{Keeper, ListKeeper};
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use tokio::sync::{Mutex, watch};
@@ -94,6 +95,31 @@ impl AccessControl {
 
     pub fn identities(&self) -> Result<Vec<IdentityRow>, Status> {
         state::access::identities(&*self.namespace.kv()).map_err(internal)
+    }
+
+    /// The same, each with the path that its directory has now. A removed one keeps its first.
+    ///
+    /// # Errors
+    /// The store's.
+    pub fn identities_with_paths(&self) -> Result<Vec<IdentityRow>, Status> {
+        let mut identities = self.identities()?;
+        let kv = self.namespace.kv();
+
+        // The search for a freed inode would read all names.
+        let mut roots = BTreeSet::new();
+        for root in identities.iter().map(|identity| InodeNo(identity.root)) {
+            if root.get() > InodeNo::ROOT.get() && state::attr(&*kv, root).map_err(internal)?.is_some() {
+                roots.insert(root);
+            }
+        }
+
+        let paths = state::paths(&*kv, &roots).map_err(internal)?;
+        for identity in &mut identities {
+            if let Some(path) = paths.get(&InodeNo(identity.root)) {
+                identity.path = path.clone().into();
+            }
+        }
+        Ok(identities)
     }
 
     async fn propose(&self, op: system::Op) -> Result<(), Status> {

@@ -54,7 +54,7 @@ impl v1::identities_server::Identities for IdentitiesService {
     }
 
     async fn list(&self, _: Request<v1::ListIdentitiesRequest>) -> Reply<v1::ListIdentitiesReply> {
-        let identities = self.access().await?.identities()?;
+        let identities = self.access().await?.identities_with_paths()?;
         Ok(Response::new(v1::ListIdentitiesReply { identities, now_ms: self.0.master.env.clock.system_ms() }))
     }
 
