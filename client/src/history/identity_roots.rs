@@ -57,6 +57,11 @@ impl<'c> IdentityRoots<'c> {
         Ok(self.known.insert(known))
     }
 
+    /// Whether identities are confined to the directory `live`. `source`: any inode that is being restored.
+    pub async fn is_occupied(&mut self, source: u64, live: u64) -> FsResult<bool> {
+        Ok(self.known(source).await?.occupied.contains_key(&live))
+    }
+
     /// Fails if files of the directory `source` would reach the identities of another directory, `live`.
     pub async fn check_vacant(&mut self, source: u64, live: u64) -> FsResult<()> {
         let Some(former) = self.known(source).await?.occupied.get(&live) else { return Ok(()) };

@@ -324,13 +324,13 @@ impl Restore<'_> {
             }
         }
 
-        let (ordered, files): (Vec<_>, Vec<_>) = pairs.into_iter().partition(needs_order);
-        pending.extend(ordered);
-
         for (target, attr) in surplus {
-            let removed = self.remove(target.clone(), attr, guards).await;
+            let removed = self.remove_surplus(target.clone(), attr, guards, &pairs).await;
             self.outcome.record(&target.path, removed)?;
         }
+
+        let (ordered, files): (Vec<_>, Vec<_>) = pairs.into_iter().partition(needs_order);
+        pending.extend(ordered);
 
         let originals = &*Arc::clone(&self.originals);
         let restore =
@@ -342,6 +342,27 @@ impl Restore<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Spares a renamed home whose name another directory has taken. That could not get its identities.
+    async fn remove_surplus(
+        &mut self,
+        target: Target,
+        attr: Attr,
+        guards: &Guards,
+        pairs: &[Pair],
+    ) -> FsResult<()> {
+        let is_displaced =
+            |pair: &&Pair| is_same_inode(&pair.source, &attr) && pair.live.as_ref().is_some_and(is_dir);
+        if is_dir(&attr)
+            && let Some(pair) = pairs.iter().find(is_displaced)
+            && self.roots.is_occupied(pair.source.ino, attr.ino).await?
+        {
+            let text = "identities are confined to it, and another directory has its former name: \
+                        remove or rename that first";
+            return Err(FsError::new(ErrorCode::ErrorExists, text));
+        }
+        self.remove(target, attr, guards).await
     }
 
     async fn remove(&mut self, target: Target, attr: Attr, guards: &Guards) -> FsResult<()> {

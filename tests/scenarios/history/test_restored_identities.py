@@ -197,6 +197,22 @@ def test_a_file_that_has_moved_out_of_a_tenants_reach_returns_private(cluster, t
     assert (top.local / "tenant/file").stat().st_mode & 0o777 == 0o600
 
 
+def test_a_renamed_home_is_listed_and_kept_while_another_directory_has_its_name(cluster, top):
+    top.shell("mkdir bob; touch bob/notes")
+    bob = top.identity("bob", "bob")
+    cluster.dfs("snapshot", "create", top(), "before")
+    top.shell("mv bob old; touch old/new")
+    cluster.dfs("snapshot", "restore", top(), "before", "bob")
+    assert top("old") in cluster.as_admin("access", "ls").split()
+
+    cluster.refused(1, "another directory has its former name", "snapshot", "restore", top(), "before")
+    assert listing(cluster, bob) == ["new", "notes"]
+
+    top.shell("rm -r bob")
+    cluster.dfs("snapshot", "restore", top(), "before")
+    assert (os.listdir(top.local), listing(cluster, bob)) == (["bob"], ["notes"])
+
+
 def test_a_tenants_schedule_stays_its_own_in_a_restored_home(cluster, top):
     top.shell("mkdir -p tenant/inner")
     tenant = top.identity("tenant", "tenant")
