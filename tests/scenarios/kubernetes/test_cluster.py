@@ -304,7 +304,7 @@ def test_a_new_installation_finds_the_data_of_the_former(release):
     pod_with_files(release, "kept")
     end_pods(release)
     secrets = get("-n", "dfs", "secrets", "-l", "app.kubernetes.io/name=dfs")["items"]
-    assert len(secrets) == 5
+    assert len(secrets) == 6
 
     release.uninstall()
     for value in FORBIDDEN_CHANGES:
