@@ -1,5 +1,5 @@
 //! The file with a volume's credential. From feature level 8 it is encrypted with the key of its directory,
-//! which only admins and the nodes' identity get. Whoever else can read the file gains nothing.
+//! which only admins and the nodes' identity get. Other readers of the file cannot decrypt it.
 
 use crate::error::{Result, refuse};
 use crate::id::Id;

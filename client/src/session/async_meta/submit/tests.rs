@@ -108,7 +108,7 @@ fn a_name_whose_bytes_are_lost_is_not_made() {
         .tracker
         .deferred_errors
         .report_to_mutation(FILE)
-        .expect_err("whoever asks next is told");
+        .expect_err("the next caller gets the error");
     assert_eq!(error.code, ErrorCode::ErrorNoSpace);
 }
 
@@ -339,7 +339,10 @@ fn what_was_sent_with_a_commit_that_was_not_made_comes_again_in_its_order_after_
         op: Some(v1::query::Op::GetAttr(v1::GetAttr { ino: FILE, generation: 0 })),
     });
     let before = state.before_commit(&query, FILE);
-    assert!(state.async_meta.tracker.is_over(before), "whoever commits does not wait for what waits for him");
+    assert!(
+        state.async_meta.tracker.is_over(before),
+        "a commit does not wait for the operations that follow it"
+    );
 
     let _second = last_commit(&mut state, FILE, &[place]);
     let again = sent(&mut state);
@@ -367,7 +370,7 @@ fn a_name_applied_with_its_data_before_the_session_was_lost_is_not_a_foreign_cha
     let requests = sent(&mut state);
     the_session_is_lost(&mut state);
     assert_eq!((sent(&mut state).len(), state.leasing.leases.lost_at(InodeNo(FILE))), (2, Some(0)));
-    assert!(state.sent_after_bytes_of(FILE).is_some(), "whoever commits has to wait for the answer");
+    assert!(state.sent_after_bytes_of(FILE).is_some(), "the next commit must wait for the answer");
 
     let moved = Some(v1::Attr { ino: FILE, version: 9, ..v1::Attr::default() });
     let renamed = Body::Renamed(v1::Renamed { moved, ..Default::default() });
