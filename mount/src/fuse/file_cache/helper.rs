@@ -288,11 +288,12 @@ impl FileCache {
             return;
         }
         let Some(open) = self.open.get(ino) else { return };
-        if !self.helpers.owns(thread) {
+
+        let mut answer = open.helper_answer.lock();
+        if matches!(*answer, HelperAnswer::NoHelper) || !self.helpers.owns(thread) {
             return;
         }
 
-        let mut answer = open.helper_answer.lock();
         if matches!(*answer, HelperAnswer::Awaited) {
             let term = self.client.lease_term(ino);
             *answer = HelperAnswer::Given { attr: Box::new(*attr), term, pin: None };
