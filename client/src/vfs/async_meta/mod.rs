@@ -326,9 +326,15 @@ impl ClientState {
         (cred.is_root() || cred.in_group(0)) && self.session.squashes_root()
     }
 
+    /// The cached attributes of a write-leased inode.
+    pub(super) fn write_leased_attr(&self, ino: InodeNo) -> Option<Attr> {
+        let (attr, _) = self.cache.attr(ino)?;
+        if self.session.leases().may_write(ino) { Some(attr) } else { None }
+    }
+
     /// The attributes of a write-leased directory whose entries `cred` may certainly change.
     fn changeable_dir(&self, cred: &Cred, dir: InodeNo) -> Option<Attr> {
-        let (attr, _) = self.cache.attr(dir).filter(|_| self.session.leases().may_write(dir))?;
+        let attr = self.write_leased_attr(dir)?;
         (attr.surely_lets_change_names(cred) && !self.may_inherit_policy(&attr)).then_some(attr)
     }
 
@@ -342,7 +348,7 @@ impl ClientState {
     fn operand(&self, ino: InodeNo) -> Option<Operand> {
         // Check this first: the cached attributes already cover any data that has left the buffer.
         let has_data = self.data.dirty(ino).is_some();
-        let (attr, _) = self.cache.attr(ino).filter(|_| self.session.leases().may_write(ino))?;
+        let attr = self.write_leased_attr(ino)?;
         // Data may be followed only while its daemons have ample space. So a removal does not queue behind
         // data that waits for the space that it frees.
         let certain = (!has_data || attr.size == 0) && self.data.may_be_followed(ino);

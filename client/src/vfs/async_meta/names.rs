@@ -257,7 +257,7 @@ impl ClientState {
     /// An inode that may lose a name. If that is its last name and the file is not open here, the operation
     /// need not follow its data. The data is stored only for other clients that have the file open, if any.
     fn loses_name(&self, ino: InodeNo) -> Option<Operand> {
-        let (attr, _) = self.cache.attr(ino).filter(|_| self.session.leases().may_write(ino))?;
+        let attr = self.write_leased_attr(ino)?;
         let is_last_use = attr.flags == 0 && attr.nlink == 1 && !self.files.is_open(ino);
         if is_last_use { Some(Operand { attr, has_data: false }) } else { self.operand(ino) }
     }

@@ -170,7 +170,7 @@ impl ClientState {
     /// Sets a minimal ACL (equivalent to a mode) or removes the ACL on an inode that has none, as `cp -p`
     /// does for each file. That is a chmod(2) or a no-op. None: only the master can decide the outcome.
     fn set_plain_acl(&self, cred: &Cred, ino: InodeNo, change: &mutation::Op) -> Option<()> {
-        let (known, _) = self.cache.attr(ino).filter(|_| self.session.leases().may_write(ino))?;
+        let known = self.write_leased_attr(ino)?;
         let attr = self.overlaid(known);
         match change {
             mutation::Op::SetXattr(set) if set.name == acl::ACCESS && !set.create && !set.replace => {
