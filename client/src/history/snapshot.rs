@@ -168,8 +168,7 @@ impl History<'_> {
         }
 
         let copied = self.client.copy_settings(self.cred, InodeNo(source), InodeNo(dir.live.ino)).await;
-        let is_lacking = !if_permitted(copied)? && dir.is_created;
-        Ok(is_lacking.then_some(Shortcoming::Settings))
+        if if_permitted(copied)? { Ok(None) } else { Ok(Some(Shortcoming::Settings)) }
     }
 }
 
