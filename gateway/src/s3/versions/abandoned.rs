@@ -26,7 +26,7 @@ impl Slot<'_> {
         let (Some(dir), Some(&label)) = (&history.dir, history.labels.archived.first()) else {
             return Ok(None);
         };
-        let has_key = history.labels.current.is_some_and(|current| current.is_same(label));
+        let has_key = history.labels.is_current(label);
         let is_replaced_by_s3 = history.current.as_ref().and_then(stored_label) > Some(label);
         if self.is_dir() || label.is_marker || has_key || is_replaced_by_s3 {
             return Ok(None);

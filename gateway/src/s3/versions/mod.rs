@@ -228,8 +228,7 @@ impl Store<'_> {
 
         let twin = slot.archived(&history, label).await?;
         let twin_place = Some(slot.twin_place(history.labels.as_archived(label)));
-        let visible =
-            history.current.filter(|_| history.labels.current.is_some_and(|current| current.is_same(label)));
+        let visible = history.current.filter(|_| history.labels.is_current(label));
         if twin.is_none() && visible.is_none() {
             return Err(no_such_version());
         }
