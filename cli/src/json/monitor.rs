@@ -69,6 +69,8 @@ pub struct Top {
     pub directories: Vec<DirectoryRates>,
     /// The chunk daemons.
     pub nodes: Vec<NodeLoad>,
+    /// Why clients waited for the leader, the longest waits in all first.
+    pub waits: Vec<ClientWaits>,
 }
 
 impl From<&v1::TopReply> for Top {
@@ -80,6 +82,7 @@ impl From<&v1::TopReply> for Top {
             users: reply.users.iter().map(|row| UserRates::new(reply, row)).collect(),
             directories: reply.directories.iter().map(|row| DirectoryRates::new(reply, row)).collect(),
             nodes: list(&reply.daemons),
+            waits: reply.waits.iter().map(|row| ClientWaits::new(reply, row)).collect(),
         }
     }
 }
@@ -135,6 +138,22 @@ impl ClientRates {
             identity: if_set(&row.identity),
             rates: Rates::new(reply, row.activity),
         }
+    }
+}
+
+/// The calls of one client that waited for the leader for one cause.
+#[derive(Serialize, JsonSchema)]
+pub struct ClientWaits {
+    /// The cause, as in the metric `dfs_mount_leader_waits_total`.
+    pub cause: String,
+    #[serde(flatten)]
+    pub client: ClientRates,
+}
+
+impl ClientWaits {
+    pub fn new(reply: &v1::TopReply, row: &v1::WaitRow) -> Self {
+        let client = ClientRates::new(reply, &row.client.clone().unwrap_or_default());
+        Self { cause: row.cause().name().to_owned(), client }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::shared::Shared;
 use super::state::SessionState;
+use super::waits::{self, Waiting};
 use super::{Response, Session, classify};
 use crate::async_meta::tracker::Barrier;
 use dfs_proto::v1::{self, Cred, hold, request};
@@ -38,6 +39,7 @@ impl Session {
         after: impl FnOnce(&mut SessionState, &request::Op) -> Barrier,
     ) -> FsResult<Sent<'_>> {
         let shared = &*self.shared;
+        let waiting = waits::cause_of(&op).map(|cause| self.waiting(cause));
         let mut waits = match &op {
             request::Op::Hold(v1::Hold { op: Some(hold::Op::Lock(lock)) }) => Some(lock.wait),
             _ => None,
@@ -50,7 +52,7 @@ impl Session {
             let (reply, answer) = oneshot::channel();
             shared.take(cred, op, compound, Some(reply), deadline, false)?;
             shared.wake();
-            return Ok(Sent { shared, answer, lock: None, _reserved: None });
+            return Ok(Sent { shared, answer, lock: None, _reserved: None, _waiting: waiting });
         }
 
         if waits.is_some() && shared.state().would_overtake_release(&op) {
@@ -88,7 +90,13 @@ impl Session {
         let deadline = deadline.filter(|_| waits != Some(true));
         let seq = shared.take(cred, op, compound, Some(reply), deadline, reserved.is_none())?;
         shared.wake();
-        Ok(Sent { shared, answer, lock: waits.map(|waits| (seq, waits)), _reserved: reserved })
+        Ok(Sent {
+            shared,
+            answer,
+            lock: waits.map(|waits| (seq, waits)),
+            _reserved: reserved,
+            _waiting: waiting,
+        })
     }
 }
 
@@ -100,6 +108,7 @@ pub(super) struct Sent<'s> {
     lock: Option<(u64, bool)>,
     /// Its reserved slot, if it does not use a slot of the window.
     _reserved: Option<SemaphorePermit<'s>>,
+    _waiting: Option<Waiting<'s>>,
 }
 
 impl Sent<'_> {

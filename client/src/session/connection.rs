@@ -432,6 +432,7 @@ impl futures::Stream for Outbound {
                 if frame.keep_alive != 0 {
                     frame.now_ms = self.shared.env.clock.system_ms();
                     frame.activity = self.shared.monitoring.take_report();
+                    frame.waits = self.shared.monitoring.unreported_waits.take();
                 }
                 Poll::Ready(Some(frame))
             }

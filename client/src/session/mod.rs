@@ -26,6 +26,7 @@ mod requests;
 mod shared;
 mod state;
 mod takeover;
+mod waits;
 
 pub use crate::async_meta::ordered_queue::QueuePosition;
 use crate::async_meta::tracker::Barrier;
@@ -34,7 +35,7 @@ use crate::{ClientConfig, Defaults, Master};
 pub use async_meta::submit::{FailedOp, PendingOp};
 use async_trait::async_trait;
 use dfs_env::{Env, runtime};
-use dfs_proto::v1::{self, Cred, ErrorCode, Timestamp, answer, hold, request};
+use dfs_proto::v1::{self, Cred, ErrorCode, Timestamp, WaitCause, answer, hold, request};
 use dfs_proto::{FsError, FsResult, InodeNo, SessionId};
 use dfs_telemetry::trace;
 pub use fencing::{Call, EnteredCall, Fence, Holding, LockKey, Process, Program, Purpose};
@@ -453,6 +454,7 @@ impl Session {
             return Ok(());
         }
 
+        let _waiting = self.waiting(WaitCause::Backlog);
         self.shared.catch_up(|_| backpressure, self.shared.deadline()).await?;
         if is_destructive {
             self.shared.state().async_meta.tracker.deferred_errors.since(error_count)

@@ -1,8 +1,9 @@
 //! The leader's directives, and the reports that they ask for.
 
 use super::Session;
+use super::waits::WaitCounts;
 use dfs_proto::monitor::REPORTED_FILES_MAX;
-use dfs_proto::v1::{self, Activity, Cred, Directives, FileActivity, hold};
+use dfs_proto::v1::{self, Activity, Cred, Directives, FileActivity, WaitCause, hold};
 use dfs_proto::{InodeNo, limits};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -17,6 +18,9 @@ pub struct Monitoring {
     slow_nodes: Mutex<Vec<u64>>,
     /// By inode and uid, since the last report.
     activity: Mutex<BTreeMap<(u64, u32), Activity>>,
+    pub waits: WaitCounts,
+    /// Those since the last report.
+    pub unreported_waits: WaitCounts,
 }
 
 impl Monitoring {
@@ -43,8 +47,15 @@ impl Monitoring {
         activity.entry(if fits { key } else { (0, 0) }).or_default().add(done);
     }
 
+    pub fn record_wait(&self, cause: WaitCause, wait: Activity) {
+        self.waits.add(cause, wait);
+        if self.reports_activity.load(Ordering::Relaxed) {
+            self.unreported_waits.add(cause, wait);
+        }
+    }
+
     pub fn has_report(&self) -> bool {
-        !self.activity.lock().is_empty()
+        !self.unreported_waits.is_empty() || !self.activity.lock().is_empty()
     }
 
     pub fn take_report(&self) -> Vec<FileActivity> {

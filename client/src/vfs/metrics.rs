@@ -6,6 +6,7 @@ use dfs_proto::InodeNo;
 use dfs_proto::v1::Activity;
 use dfs_telemetry::{Counter, Scrape, Source};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 use tokio::time::Instant;
 
 pub(super) struct Metrics {
@@ -37,6 +38,17 @@ pub(super) struct Transfer<'c> {
 impl ClientState {
     pub(super) fn transfer(&self, ino: InodeNo, uid: u32) -> Transfer<'_> {
         Transfer { client: self, ino, uid, began: self.session.monitoring().begin() }
+    }
+
+    fn scrape_waits(&self, scrape: &mut Scrape) {
+        let sums = self.session.monitoring().waits.sums();
+        let (counts, times): (Vec<_>, Vec<_>) = sums
+            .map(|(cause, sum)| {
+                ((cause.name(), sum.operations), (cause.name(), Duration::from_micros(sum.micros)))
+            })
+            .unzip();
+        scrape.counters("mount_leader_waits", "Calls that waited for the leader", "cause", &counts);
+        scrape.times("mount_leader_wait_seconds", "Time that calls waited for the leader", "cause", &times);
     }
 }
 
@@ -124,6 +136,7 @@ impl Source for ClientSource {
         let reads =
             [("chunkd", client.daemon_read_count()), ("short_circuit", client.short_circuit_reads().all)];
         scrape.counters("mount_chunk_reads", "Reads from replicas", "source", &reads);
+        client.inner.scrape_waits(scrape);
         client.inner.data.scrape(scrape);
         scrape.certificate(&metrics.env);
     }

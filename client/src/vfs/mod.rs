@@ -206,6 +206,7 @@ impl Client {
     }
 
     async fn sync_all(&self) -> FsResult<()> {
+        let _waiting = self.inner.session.waiting(v1::WaitCause::Sync);
         let flushed = match self.inner.data.writer.sync_all().await {
             Err(DataError::TimedOut(error)) => return Err(error),
             flushed => flushed.map_err(FsError::from),

@@ -171,6 +171,13 @@ impl RequestObserver {
         }
     }
 
+    /// Counts the waits that the client reports.
+    pub fn count_waits(&self, reported: &[v1::Waits]) {
+        for waits in reported.iter().take(v1::WaitCause::ALL.len()) {
+            self.monitor.watchers.add_waits(&self.client, waits.cause(), waits.activity.unwrap_or_default());
+        }
+    }
+
     /// Ends the observation of a request. Returns the record that must be committed before the response is
     /// sent.
     pub fn end(&mut self, reply: &v1::Reply) -> Option<AuditRecord> {

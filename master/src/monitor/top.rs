@@ -3,7 +3,7 @@
 use super::Monitor;
 use crate::chunks::nodes::millis;
 use crate::state::audit::paths;
-use dfs_proto::v1::{Activity, TopReply, TopRow};
+use dfs_proto::v1::{Activity, TopReply, TopRow, WaitCause, WaitRow};
 use dfs_proto::{InodeNo, SessionId};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -46,8 +46,24 @@ struct Measurement {
     sessions: Sums,
     users: Sums,
     inodes: Sums,
+    /// By session and cause.
+    waits: BTreeMap<(u64, WaitCause), Activity>,
     /// The names of the sessions, which may have ended by the time of the report.
     clients: BTreeMap<u64, TopRow>,
+}
+
+fn longest_waits(
+    waits: BTreeMap<(u64, WaitCause), Activity>,
+    clients: &BTreeMap<u64, TopRow>,
+) -> Vec<WaitRow> {
+    let mut all = Vec::from_iter(waits);
+    all.sort_by_key(|(_, activity)| std::cmp::Reverse(activity.micros));
+
+    let row = |((session, cause), activity): ((u64, WaitCause), Activity)| {
+        let client = clients.get(&session).cloned().unwrap_or_default();
+        WaitRow { cause: cause.into(), client: Some(TopRow { activity: Some(activity), ..client }) }
+    };
+    all.into_iter().take(ROWS_MAX).map(row).collect()
 }
 
 #[derive(Default)]
@@ -71,6 +87,15 @@ impl Watchers {
             measurement.sessions.add(client.id, activity);
             measurement.users.add(uid.into(), activity);
             measurement.inodes.add(ino.get(), activity);
+            measurement.clients.entry(client.id).or_insert_with(|| client.clone());
+        }
+    }
+
+    /// Counts calls of a client that waited for the leader.
+    pub fn add_waits(&self, client: &TopRow, cause: WaitCause, activity: Activity) {
+        for measurement in self.running.lock().iter().filter_map(Weak::upgrade) {
+            let mut measurement = measurement.lock();
+            measurement.waits.entry((client.id, cause)).or_default().add(activity);
             measurement.clients.entry(client.id).or_insert_with(|| client.clone());
         }
     }
@@ -116,7 +141,7 @@ impl Monitor {
         let began = self.namespace.now();
         sleep(interval).await;
 
-        let Measurement { total, sessions, users, inodes, mut clients } =
+        let Measurement { total, sessions, users, inodes, waits, mut clients } =
             std::mem::take(&mut *running.lock());
         let kv = self.namespace.kv();
         let elapsed_ms = millis(self.namespace.now() - began);
@@ -133,6 +158,7 @@ impl Monitor {
         Ok(TopReply {
             elapsed_ms,
             total: Some(total),
+            waits: longest_waits(waits, &clients),
             clients: sessions
                 .busiest()
                 .into_iter()

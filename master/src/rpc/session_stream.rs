@@ -231,6 +231,7 @@ impl Connection {
         let mut reads = Vec::new();
         let confirmation = Confirmation::of_frame(&self.link, frame.leases_are_valid);
         self.observer.count_reported(&frame.activity);
+        self.observer.count_waits(&frame.waits);
 
         for mut request in frame.requests {
             let link = Arc::clone(&self.link);

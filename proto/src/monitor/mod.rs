@@ -8,6 +8,7 @@ mod names;
 mod overview;
 pub mod status;
 pub mod trends;
+mod waits;
 
 use crate::v1::{Activity, ClusterRow, alert};
 

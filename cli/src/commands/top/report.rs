@@ -2,7 +2,7 @@
 
 use crate::output::table;
 use crate::{format, json};
-use dfs_client::v1::{Activity, DaemonLoad, TopReply, TopRow};
+use dfs_client::v1::{Activity, DaemonLoad, TopReply, TopRow, WaitRow};
 use std::time::Duration;
 
 fn latency(micros: Option<u64>) -> String {
@@ -26,8 +26,8 @@ pub fn total(reply: &TopReply) -> String {
     format!("{operations} ops/s, read {read}/s, write {written}/s, latency {latency}")
 }
 
-/// Clients, users, directories and chunk daemons.
-pub fn tables(reply: &TopReply) -> [String; 4] {
+/// Clients, users, directories, chunk daemons and waits for the leader.
+pub fn tables(reply: &TopReply) -> [String; 5] {
     let rate_table = |rows: &[TopRow], heading: &str, name: fn(&TopRow) -> String| {
         let row = |row: &TopRow| {
             rate_cells(reply, row.activity).into_iter().chain([format::name(name(row).as_bytes())]).collect()
@@ -55,6 +55,12 @@ pub fn tables(reply: &TopReply) -> [String; 4] {
             format::name(daemon.address.as_bytes()),
         ]
     };
+    let wait = |wait: &WaitRow| {
+        let row = wait.client.clone().unwrap_or_default();
+        let [operations, _, _, latency] = rate_cells(reply, row.activity);
+        let cause = format!("{}: {}", wait.cause().name(), wait.cause().meaning());
+        vec![operations, latency, cause, format::name(client(&row).as_bytes())]
+    };
 
     [
         rate_table(&reply.clients, "CLIENT", client),
@@ -63,6 +69,10 @@ pub fn tables(reply: &TopReply) -> [String; 4] {
         table(
             &[">    QUEUE", ">READ/S", ">WRITE/S", ">DISK READ", ">DISK WRITE", "STATE", "CHUNK DAEMON"],
             &reply.daemons.iter().map(daemon).collect::<Vec<_>>(),
+        ),
+        table(
+            &[">  WAITS/S", ">  LATENCY", "CAUSE", "WAITING CLIENT"],
+            &reply.waits.iter().map(wait).collect::<Vec<_>>(),
         ),
     ]
 }

@@ -17,7 +17,7 @@ const KEY_POLL: Duration = Duration::from_millis(50);
 const RETRY: Duration = Duration::from_secs(1);
 /// A report is marked as stale when the next one is this late.
 const LATE: Duration = Duration::from_secs(3);
-const KEYS: &str = "c clients  u users  d directories  n chunk daemons  a all  q quit";
+const KEYS: &str = "c clients  u users  d directories  n chunk daemons  w waits  a all  q quit";
 
 struct View {
     title: String,
@@ -61,7 +61,7 @@ impl View {
             Some(
                 (KeyCode::Char('q' | 'Q') | KeyCode::Esc, _) | (KeyCode::Char('c'), KeyModifiers::CONTROL),
             ) => return Ok(None),
-            Some((KeyCode::Char(key), _)) => self.only = "cudn".find(key),
+            Some((KeyCode::Char(key), _)) => self.only = "cudnw".find(key),
             _ => {}
         }
         Ok(Some(true))

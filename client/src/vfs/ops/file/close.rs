@@ -6,7 +6,7 @@ use crate::vfs::lease_recall::surrender;
 use crate::vfs::open_files::AfterClose;
 use crate::vfs::ops::attr::is_dense;
 use crate::vfs::{Client, ClientState, OpenFile, OpenFlags};
-use dfs_proto::v1::{self};
+use dfs_proto::v1::{self, WaitCause};
 use dfs_proto::{FsResult, InodeNo};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -102,6 +102,7 @@ impl Client {
     /// whether the program received it. If it did not, and no other caller waited, the next write, sync or
     /// close of the file reports the lost data.
     pub async fn fsync_for(&self, ino: InodeNo, report: impl FnOnce(DataResult<()>) -> bool) {
+        let _waiting = self.inner.session.waiting(WaitCause::Sync);
         let stored = match self.inner.sync(ino).await {
             // Operations that wait for the same data would add a second time-out.
             Err(failure) if failure.has_timed_out() => {
