@@ -55,6 +55,27 @@ pub struct AclEntry {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Acl(Vec<AclEntry>);
 
+/// The ACLs of one inode.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Acls {
+    pub access: Option<Acl>,
+    pub default: Option<Acl>,
+}
+
+impl Acls {
+    /// Those that exist, with the names of their xattrs.
+    pub fn iter(&self) -> impl Iterator<Item = (&'static [u8], &Acl)> {
+        let all = [(ACCESS, &self.access), (DEFAULT, &self.default)];
+        all.into_iter().filter_map(|(name, acl)| Some((name, acl.as_ref()?)))
+    }
+
+    /// The length of their xattrs' names and values.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.iter().map(|(name, acl)| name.len() + HEADER + ENTRY * acl.0.len()).sum()
+    }
+}
+
 /// What a list says of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
@@ -155,6 +176,20 @@ impl Acl {
     pub fn mode(&self) -> u32 {
         let group = self.perm(Tag::Mask).or_else(|| self.perm(Tag::GroupObj)).unwrap_or(0);
         self.perm(Tag::UserObj).unwrap_or(0) << 6 | group << 3 | self.perm(Tag::Other).unwrap_or(0)
+    }
+
+    /// Whether it grants every user but the owner at least what `mode` would grant without an ACL.
+    #[must_use]
+    pub fn covers(&self, mode: u32) -> bool {
+        let mask = self.perm(Tag::Mask).unwrap_or(7);
+        let group = mode >> 3 & 7;
+        let other = mode & 7;
+        self.0.iter().all(|entry| match entry.tag {
+            Tag::UserObj | Tag::Mask => true,
+            Tag::User | Tag::Group => (group | other) & !(entry.perm & mask) == 0,
+            Tag::GroupObj => group & !(entry.perm & mask) == 0,
+            Tag::Other => other & !entry.perm == 0,
+        })
     }
 
     /// The list after chmod(2): owner, mask (without one the owning group) and others follow the mode.

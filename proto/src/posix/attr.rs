@@ -4,6 +4,7 @@
 //! acknowledges an asynchronous metadata operation before the masters have seen it. Sharing the rules keeps
 //! both results identical.
 
+use super::acl::{Acl, Acls};
 use super::capabilities::Capability;
 use super::credentials::{GROUP_EXEC, PRIVILEGED, SET_GID};
 use crate::limits::XATTR_NAME_MAX;
@@ -170,8 +171,7 @@ impl Attr {
 
     /// The mode that is asked for, as the directory's set-group-id bit lets it be, before umask or default
     /// ACL: inode_init_owner() and mode_strip_sgid() of the kernel.
-    #[must_use]
-    pub fn mode_of_newborn(&self, cred: &Cred, create: &Create) -> u32 {
+    fn mode_of_newborn(&self, cred: &Cred, create: &Create) -> u32 {
         let inherits = self.mode & SET_GID != 0;
         match create.kind() {
             Kind::Symlink => 0o777,
@@ -182,6 +182,23 @@ impl Attr {
                 let foreign = !cred.in_group_or_capable(self);
                 if mode & both == both && inherits && foreign { mode & !SET_GID } else { mode }
             }
+        }
+    }
+
+    /// Applies this directory's default ACL to its [newborn](Attr::newborn), in place of the umask. Returns
+    /// the ACLs that the newborn gets.
+    pub fn bequeath_acl(&self, default: &Acl, cred: &Cred, create: &Create, newborn: &mut Self) -> Acls {
+        if create.kind() == Kind::Symlink {
+            return Acls::default();
+        }
+
+        let mut access = default.clone();
+        newborn.mode = access.inherit(self.mode_of_newborn(cred, create));
+        newborn.has_acl = !access.is_minimal();
+        newborn.has_default_acl = create.kind() == Kind::Dir;
+        Acls {
+            access: newborn.has_acl.then_some(access),
+            default: newborn.has_default_acl.then(|| default.clone()),
         }
     }
 

@@ -5,4 +5,5 @@ pub mod attr;
 pub mod capabilities;
 pub mod credentials;
 pub mod dir_cookie;
+pub mod permissions;
 pub mod time;

@@ -228,7 +228,7 @@ impl ClientState {
 }
 
 fn may_read(file: &Attr, user: &Cred) -> bool {
-    user.uid == file.uid || file.surely_lets_read(user)
+    user.uid == file.uid || dfs_proto::posix::permissions::Permissions::from(*file).lets_read(user)
 }
 
 /// The writer, if that user may read the file; otherwise root or the file's owner.

@@ -5,7 +5,6 @@
 use crate::kv::{Kv, Tx};
 use crate::permissions::{self, READ, WRITE};
 use dfs_proto::InodeNo;
-use dfs_proto::posix::credentials::{GROUP_EXEC, SET_GID, SET_UID};
 use dfs_proto::v1::{Cred, Link};
 use std::io;
 
@@ -17,10 +16,7 @@ pub fn is_protected(kv: &dyn Kv, cred: &Cred, link: &Link) -> io::Result<bool> {
     let tx = Tx::new(kv);
     let Some(file) = tx.find_inode(InodeNo(link.ino))? else { return Ok(false) };
 
-    let mode = file.attr.mode;
-    let is_privileged = mode & SET_UID != 0 || mode & (SET_GID | GROUP_EXEC) == SET_GID | GROUP_EXEC;
-    let is_plain = file.is_file() && !is_privileged;
     let is_allowed = permissions::owns(cred, &file.attr)
-        || (is_plain && permissions::permits(&tx, cred, &file, READ | WRITE)?);
+        || (file.attr.is_safe_to_link() && permissions::permits(&tx, cred, &file, READ | WRITE)?);
     Ok(!is_allowed)
 }

@@ -4,7 +4,7 @@ use crate::kv::Tx;
 use crate::rows::Inode;
 use std::io;
 
-pub use dfs_proto::posix::acl::{ACCESS, Acl, DEFAULT, Verdict};
+pub use dfs_proto::posix::acl::{ACCESS, Acl, Acls, DEFAULT, Verdict};
 
 /// The inode's access ACL, if it says more than the mode.
 pub fn access_acl(tx: &Tx<'_>, inode: &Inode) -> io::Result<Option<Acl>> {

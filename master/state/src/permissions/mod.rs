@@ -6,20 +6,12 @@ pub(crate) mod acl;
 
 use super::kv::Tx;
 use super::rows::{Inode, OpError, OpResult, refused};
-use acl::Verdict;
-use dfs_proto::posix::capabilities::Capability;
 use dfs_proto::v1::{Attr, Cred, ErrorCode};
 use std::io;
 
 pub use dfs_proto::posix::attr::{FLAG_APPEND, FLAG_IMMUTABLE, STICKY};
 pub use dfs_proto::posix::credentials::SET_GID;
-
-/// Bits of a permission mask, as in access(2).
-pub const READ: u32 = 4;
-pub const WRITE: u32 = 2;
-pub const EXEC: u32 = 1;
-
-const ANY_EXEC: u32 = 0o111;
+pub use dfs_proto::posix::permissions::{EXEC, READ, WRITE};
 
 pub fn is_root(cred: &Cred) -> bool {
     cred.is_root()
@@ -36,32 +28,8 @@ pub fn owns(cred: &Cred, attr: &Attr) -> bool {
 
 /// Whether mode and ACL let the caller do all of `mask`.
 pub fn permits(tx: &Tx<'_>, cred: &Cred, inode: &Inode, mask: u32) -> io::Result<bool> {
-    let attr = &inode.attr;
-    if cred.is_capable(Capability::DacOverride, attr) {
-        // Everything except executing a file without any execute bit.
-        return Ok(inode.is_dir() || mask & EXEC == 0 || attr.mode & ANY_EXEC != 0);
-    }
-
-    let only_reads = if inode.is_dir() { mask & WRITE == 0 } else { mask == READ };
-    if only_reads && cred.is_capable(Capability::DacReadSearch, attr) {
-        return Ok(true);
-    }
-
-    let granted = if cred.uid == attr.uid {
-        attr.mode >> 6
-    } else {
-        if inode.attr.has_acl
-            && attr.mode & 0o070 != 0
-            && let Some(acl) = acl::access_acl(tx, inode)?
-        {
-            match acl.check(cred, attr, mask) {
-                Verdict::Granted => return Ok(true),
-                Verdict::Denied => return Ok(false),
-            }
-        }
-        if in_group(cred, attr.gid) { attr.mode >> 3 } else { attr.mode }
-    };
-    Ok(granted & mask == mask)
+    let list = if inode.attr.consults_acl(cred) { acl::access_acl(tx, inode)? } else { None };
+    Ok(inode.attr.permits(cred, mask, list.as_ref()))
 }
 
 /// Refuses what mode, ACL or the immutable flag do not let the caller do.
@@ -97,7 +65,7 @@ pub fn may_add(tx: &Tx<'_>, cred: &Cred, dir: &Inode) -> OpResult<()> {
 /// Whether the victim's entry may be taken out of the directory.
 pub fn may_remove(tx: &Tx<'_>, cred: &Cred, dir: &Inode, victim: &Inode) -> OpResult<()> {
     require(tx, cred, dir, WRITE | EXEC)?;
-    let sticky = dir.attr.mode & STICKY != 0 && !owns(cred, &victim.attr) && cred.uid != dir.attr.uid;
+    let sticky = dir.attr.is_sticky_for(cred, &victim.attr);
     if sticky || dir.has_flag(FLAG_APPEND) || victim.has_flag(FLAG_APPEND | FLAG_IMMUTABLE) {
         return Err(ErrorCode::ErrorNotPermitted.into());
     }

@@ -9,6 +9,8 @@ use super::syscall::Syscall;
 use crate::fuse::caller::Caller;
 use crate::id_map::IdMap;
 use dfs_proto::InodeNo;
+use dfs_proto::posix::attr::STICKY;
+use dfs_proto::posix::permissions::Permissions;
 use dfs_proto::v1::{Attr, Cred, Kind};
 use parking_lot::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
@@ -63,7 +65,11 @@ impl NameCache {
             Syscall::ChangesNames | Syscall::Opens if caller.uid == 0 => true,
             // If the master refused the lookup of a subdirectory, the kernel would detach what is mounted on
             // it.
-            Syscall::ChangesNames => attr.nlink == 2 && attr.surely_lets_change_names(&cred()),
+            Syscall::ChangesNames => {
+                let cred = cred();
+                let owner_matters = attr.mode & STICKY != 0 && cred.uid != attr.uid;
+                attr.nlink == 2 && !owner_matters && Permissions::from(attr).lets_change_names(&cred)
+            }
             Syscall::Opens | Syscall::Other | Syscall::Unknown => false,
         };
         suffices.then_some(attr)

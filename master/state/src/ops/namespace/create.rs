@@ -7,7 +7,7 @@ use crate::context::{ApplyContext, Caller, check_name, directory, entry, is_dots
 use crate::history::coverage;
 use crate::keys;
 use crate::ops::session;
-use crate::permissions::acl::{self, Acl};
+use crate::permissions::acl::{self, Acls};
 use crate::permissions::{self, EXEC};
 use crate::rows::{Inode, OpResult, refused};
 use crate::usage::depth;
@@ -108,16 +108,13 @@ fn create_unnamed(
     op: &v1::Create,
 ) -> OpResult<Inode> {
     let (inode, acls) = new_inode(s, by, parent, op)?;
-    for (name, list) in &acls {
+    for (name, list) in acls.iter() {
         s.tx.put_xattr(inode.ino(), name, &list.encode())?;
     }
     s.tx.put_inode(&inode);
     s.cluster.files += 1;
     Ok(inode)
 }
-
-/// ACLs with the names of their xattrs.
-type Acls = Vec<(&'static [u8], Acl)>;
 
 /// Builds the new inode and its ACLs, and allocates its number.
 fn new_inode(
@@ -133,20 +130,11 @@ fn new_inode(
         attr.flags = parent.attr.flags & FLAG_NOATIME;
     }
 
-    let mut acls = Vec::new();
     let inherited = if op.kind() == Kind::Symlink { None } else { acl::default_acl(&s.tx, parent)? };
-    if let Some(default) = inherited {
-        let mut list = default.clone();
-        attr.mode = list.inherit(parent.attr.mode_of_newborn(by.cred, op));
-        if !list.is_minimal() {
-            attr.has_acl = true;
-            acls.push((acl::ACCESS, list));
-        }
-        if op.kind() == Kind::Dir {
-            attr.has_default_acl = true;
-            acls.push((acl::DEFAULT, default));
-        }
-    }
+    let acls = match inherited {
+        Some(default) => parent.attr.bequeath_acl(&default, by.cred, op, &mut attr),
+        None => Acls::default(),
+    };
 
     let target = if op.kind() == Kind::Symlink { op.target.clone() } else { Bytes::new() };
     Ok((
