@@ -108,6 +108,9 @@ fn conditional(expected: Option<v1::InodeVersion>) -> Execution {
 }
 
 fn feature_of(set: &v1::SetAttr) -> Option<Feature> {
+    if set.removes_acl {
+        return Some(Feature { level: FeatureLevel::V8, name: "removing an ACL with a change of mode" });
+    }
     if set.sets_form() {
         return Some(FORMS);
     }
@@ -115,6 +118,15 @@ fn feature_of(set: &v1::SetAttr) -> Option<Feature> {
 }
 
 impl mutation::Op {
+    /// Whether it only keeps a version of a file.
+    #[must_use]
+    pub const fn keeps_version(&self) -> bool {
+        matches!(
+            self,
+            Self::Tree(v1::TreeChange { op: Some(tree_change::Op::KeepVersion(_)), mirror: None, .. })
+        )
+    }
+
     /// The description of this mutation.
     #[must_use]
     #[inline]
@@ -212,8 +224,8 @@ impl mutation::Op {
                     cost: Cost::Bounded,
                     // No other client can read the file until its prepared commit is decided.
                     full_disk: if op.only_decides() { FullDisk::Allowed } else { FullDisk::Refused },
-                    feature: if op.set.is_some_and(|set| set.sets_form()) {
-                        Some(FORMS)
+                    feature: if op.set.is_some_and(|set| set.sets_form() || set.removes_acl) {
+                        op.set.as_ref().and_then(feature_of)
                     } else if op.slices.iter().any(|slice| slice.envelope.is_some()) {
                         Some(Feature { level: FeatureLevel::V3, name: crate::encryption::FEATURE })
                     } else {

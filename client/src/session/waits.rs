@@ -1,7 +1,7 @@
 //! Counts the calls that wait for the leader, by cause, for the metrics and `dfs top`.
 
 use super::Session;
-use dfs_proto::v1::{self, Activity, WaitCause, hold, mutation, request, tree_change};
+use dfs_proto::v1::{self, Activity, WaitCause, hold, mutation, request};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -69,7 +69,7 @@ pub(super) fn cause_of(op: &request::Op) -> Option<WaitCause> {
             | hold::Op::ReportOpen(_) => None,
         },
         request::Op::Mutation(change) => match change.op.as_ref()? {
-            mutation::Op::Tree(v1::TreeChange { op: Some(tree_change::Op::KeepVersion(_)), .. }) => None,
+            op if op.keeps_version() => None,
             mutation::Op::Tree(_) | mutation::Op::Fallocate(_) | mutation::Op::CopyRange(_) => {
                 Some(WaitCause::Operation)
             }

@@ -8,6 +8,7 @@ use super::reply::{Done, Shown, answer, failed, leased, reply};
 use super::{quotas, recall_guard, write_barrier, write_grants};
 use crate::leader::{NotLeading, store_failed};
 use crate::state::{self, history::views};
+use dfs_proto::posix::permissions::{EXEC, WRITE};
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::{self, Attr, Cred, ErrorCode, Query, query};
 use dfs_proto::{FsError, FsResult, InodeNo};
@@ -17,6 +18,8 @@ use std::time::Duration;
 /// The most other sessions that may be waiting for a directory when one asks for its write lease. More are
 /// faster in shared mode.
 const CONTENDERS_MAX: usize = 3;
+/// With `keeps_data`, a larger file costs its readers more to read again than one synchronous change costs.
+const RECALLED_SIZE_MAX: u64 = 1 << 20;
 /// How long a request waits for leases that it can do without.
 pub(super) const RECALL_WAIT: Duration = Duration::from_millis(250);
 
@@ -107,10 +110,13 @@ fn check(link: &SessionLink, cred: &Cred, ino: InodeNo, kind: Kind) -> FsResult<
 }
 
 fn may_change_names(link: &SessionLink, cred: &Cred, dir: &Attr) -> bool {
-    dir.kind() == v1::Kind::Dir
-        && InodeNo(dir.ino).is_live()
-        && !link.rule.read_only
-        && dir.surely_lets_change_names(cred)
+    if dir.kind() != v1::Kind::Dir || dir.nlink == 0 || dir.flags != 0 || link.rule.read_only {
+        return false;
+    }
+
+    let access = Query { op: Some(query::Op::Access(v1::Access { ino: dir.ino, mask: WRITE | EXEC })) };
+    let answer = state::query(&*link.namespace.kv(), cred, &access);
+    answer.is_ok_and(|answer| matches!(answer.body, Some(Body::Entry(_))))
 }
 
 /// Whether a query is a listing that asks for [`take_entries`].
@@ -118,29 +124,47 @@ pub fn recalls_entries(query: &Query) -> bool {
     matches!(query.op, Some(query::Op::ReadDir(v1::ReadDir { take: true, recall: true, .. })))
 }
 
-/// Recalls the leases on a page of files at once, and then answers the listing, which grants them to this
-/// session.
+/// Recalls the leases on a directory and a page of its files at once, and then answers the listing, which
+/// grants them to this session.
 pub async fn take_entries(link: Arc<SessionLink>, read: Read) -> Result<Done, NotLeading> {
-    if let Some(files) = idle_files(&link, &read)
-        && let Ok(claim) = tokio::time::timeout(RECALL_WAIT, recall_guard::exclude(&link, files)).await
+    if let Some(inos) = idle_inodes(&link, &read)
+        && let Ok(claim) = tokio::time::timeout(RECALL_WAIT, recall_guard::exclude(&link, inos)).await
     {
         drop(claim?);
     }
     queries::read(link, vec![read]).await
 }
 
-/// The files of a directory page that no session has open. None: the session has no right to them.
-fn idle_files(link: &SessionLink, read: &Read) -> Option<Vec<InodeNo>> {
+/// The directory of a page, and its files that no session has open. None: the session has no right to them,
+/// or the directory is busy.
+fn idle_inodes(link: &SessionLink, read: &Read) -> Option<Vec<InodeNo>> {
     let ReadOp::Query(Query { op: Some(query::Op::ReadDir(list)) }) = read.op else { return None };
     let dir = InodeNo(list.ino);
-    let names = Query { op: Some(query::Op::ReadDir(v1::ReadDir { plus: false, ..list })) };
+    let names = Query { op: Some(query::Op::ReadDir(v1::ReadDir { plus: list.keeps_data, ..list })) };
     link.confinement().check_query(&names).ok()?;
-    attr(link, dir).ok().filter(|dir| may_change_names(link, &read.cred, dir))?;
+    if !may_change_names(link, &read.cred, &attr(link, dir).ok()?)
+        || !write_grants::may_lease_directory(link, dir)
+    {
+        return None;
+    }
+
     let listed = state::query_below(&*link.namespace.kv(), link.rule.root(), &read.cred, &names).ok()?;
     let Body::DirPage(page) = listed.body? else { return None };
     let tables = link.namespace.tables();
-    let files =
-        page.entries.iter().filter(|entry| entry.kind() != v1::Kind::Dir).map(|entry| InodeNo(entry.ino));
-    (tables.leases.writer(dir) == Some(link.session) && !tables.leases.pauses_write_grants)
-        .then(|| files.filter(|ino| !tables.opens.is_open(*ino)).collect())
+    let is_own = tables.leases.writer(dir) == Some(link.session);
+    let is_busy = tables.shared.is_shared(dir, link.namespace.now())
+        || tables.leases.has_more_contenders(link.session, dir, CONTENDERS_MAX);
+    if tables.leases.pauses_write_grants || (is_busy && !is_own) {
+        return None;
+    }
+
+    let is_spared = |entry: &v1::DirEntry| {
+        entry.kind() == v1::Kind::Dir || entry.attr.is_some_and(|attr| attr.size > RECALLED_SIZE_MAX)
+    };
+    let files = page.entries.iter().filter(|entry| !is_spared(entry)).map(|entry| InodeNo(entry.ino));
+    let mut inos: Vec<_> = files.filter(|ino| !tables.opens.is_open(*ino)).collect();
+    if !is_own {
+        inos.push(dir);
+    }
+    Some(inos)
 }

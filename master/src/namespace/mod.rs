@@ -8,6 +8,7 @@
 //! The lease, lock and open tables are pure: their methods take events and return the consequences.
 //! `tables.rs` keeps one of each per term, behind one mutex.
 
+pub(crate) mod acls;
 pub(crate) mod charges;
 pub(crate) mod confinement;
 pub(crate) mod dormancy;

@@ -343,7 +343,9 @@ impl Connection {
     }
 
     /// Queues a response, after its audit record if it needs one.
-    fn respond(&mut self, answered: Answered) {
+    fn respond(&mut self, mut answered: Answered) {
+        crate::namespace::acls::attach(&*self.link.namespace.kv(), &mut answered);
+
         let Some(record) = self.observer.end(&answered.reply) else {
             return self.replies.push_back(answered);
         };

@@ -29,9 +29,10 @@ pub fn names_of(op: &Op) -> Vec<(InodeNo, Bytes)> {
 pub fn shown_as_committed(request: &query::Op, answer: &Answer) -> Option<InodeNo> {
     let ino = match (request, answer.body.as_ref()?) {
         (query::Op::GetSlices(op), Body::Layout(_)) => op.ino,
-        // Only the master sets ACLs and capabilities.
-        (query::Op::GetXattr(op), _) if op.name == acl::DEFAULT => return None,
-        (query::Op::GetXattr(op), Body::Failure(_)) if [CAPABILITY, acl::ACCESS].contains(&&op.name[..]) => {
+        // A client waits for the master when it adds an ACL or a capability.
+        (query::Op::GetXattr(op), Body::Failure(_))
+            if [CAPABILITY, acl::ACCESS, acl::DEFAULT].contains(&&op.name[..]) =>
+        {
             return None;
         }
         (query::Op::GetXattr(op), _) => op.ino,
@@ -45,7 +46,7 @@ pub fn shown_as_committed(request: &query::Op, answer: &Answer) -> Option<InodeN
 }
 
 /// Whether an xattr response may change once the client commits a file's buffered data and attributes. A
-/// write clears capabilities, the mode is part of the ACL, and access to `user.` xattrs depends on mode and
+/// write clears capabilities, a change of mode changes or removes the ACL, and access to `user.` xattrs depends on mode and
 /// owner.
 #[must_use]
 pub fn changes_with_bytes(request: &query::Op, cred: &Cred, answer: &Answer) -> bool {
@@ -54,7 +55,7 @@ pub fn changes_with_bytes(request: &query::Op, cred: &Cred, answer: &Answer) -> 
         (query::Op::GetXattr(op), _) if op.name.starts_with(b"user.") => cred.uid != 0,
         (query::Op::GetXattr(op), Some(Body::Data(_))) => [CAPABILITY, acl::ACCESS].contains(&&op.name[..]),
         (query::Op::ListXattr(_), Some(Body::Names(list))) => {
-            list.names.iter().any(|name| name == CAPABILITY)
+            list.names.iter().any(|name| name == CAPABILITY || name == acl::ACCESS)
         }
         _ => false,
     }

@@ -101,6 +101,7 @@ impl ClientState {
             plus: true,
             take: true,
             recall,
+            keeps_data: false,
             changed_since: None,
         };
         let response = self.session.ask(&own_cred(), query::Op::ReadDir(query)).await;

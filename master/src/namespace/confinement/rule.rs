@@ -87,6 +87,7 @@ impl AccessRule {
 
         for reply in &mut frame.replies {
             reply.read_leases.iter_mut().chain(&mut reply.write_leases).for_each(translate);
+            reply.acls.iter_mut().map(|acls| &mut acls.ino).for_each(translate);
             let Some(body) = reply.answer.as_mut().and_then(|answer| answer.body.as_mut()) else { continue };
             for attr in body.attrs_mut() {
                 if attr.ino == root {

@@ -355,7 +355,7 @@ async fn respond(
 
 /// Refuses a mutation that must not reach the lease table.
 fn check_supported(op: &mutation::Op, behind: Option<&v1::Behind>) -> Result<(), FsError> {
-    if behind.is_some() && matches!(op, mutation::Op::Tree(_)) {
+    if behind.is_some() && matches!(op, mutation::Op::Tree(_)) && !op.keeps_version() {
         return Err(FsError::new(ErrorCode::ErrorInvalid, "this operation cannot be asynchronous"));
     }
     views::check_writable(op)

@@ -2,6 +2,7 @@
 
 use crate::state::{self, Kv};
 use dfs_proto::InodeNo;
+use dfs_proto::posix::acl::Acl;
 use dfs_proto::v1::{self, Attr, Rights, Timestamp, mutation};
 
 /// The permissions of the owner, who can grant them to itself anyway.
@@ -31,7 +32,17 @@ pub fn postponed_to(
 ) -> Option<Timestamp> {
     let mutation::Op::SetAttr(change) = op else { return None };
     let inode = changed_since(kv, InodeNo(change.ino), behind)?;
-    inode.ctime.filter(|_| may_postpone(change, previous, &inode))
+    if !may_postpone(change, previous, &inode) || widens_acl(kv, change) {
+        return None;
+    }
+    inode.ctime
+}
+
+/// Whether a change removes an ACL that grants some user less than the new mode does.
+fn widens_acl(kv: &dyn Kv, change: &v1::SetAttr) -> bool {
+    let (Some(mode), true) = (change.mode, change.removes_acl) else { return false };
+    let Ok(Some(acls)) = state::acls_of(kv, InodeNo(change.ino)) else { return true };
+    !Acl::parse(&acls.access).is_ok_and(|acl| acl.is_none_or(|acl| acl.covers(mode)))
 }
 
 fn changed_since(kv: &dyn Kv, ino: InodeNo, behind: &v1::Behind) -> Option<Attr> {
@@ -41,9 +52,9 @@ fn changed_since(kv: &dyn Kv, ino: InodeNo, behind: &v1::Behind) -> Option<Attr>
 
 /// A wider mode may not: the other client's data may rely on the narrower one.
 fn may_postpone(change: &v1::SetAttr, previous: Rights, inode: &Attr) -> bool {
-    let v1::SetAttr { ino, mode, uid, gid, kill_priv, .. } = *change;
+    let v1::SetAttr { ino, mode, uid, gid, kill_priv, removes_acl, .. } = *change;
     let sets_only_rights =
-        *change == v1::SetAttr { ino, mode, uid, gid, kill_priv, ..v1::SetAttr::default() };
+        *change == v1::SetAttr { ino, mode, uid, gid, kill_priv, removes_acl, ..v1::SetAttr::default() };
     let rights_are_unchanged = previous == Rights { mode: inode.mode, uid: inode.uid, gid: inode.gid };
     let widens_mode = mode.is_some_and(|mode| mode & 0o6777 & !(inode.mode | OWNER_BITS) != 0);
     sets_only_rights && rights_are_unchanged && !widens_mode

@@ -214,6 +214,9 @@ fn read_rows(link: &SessionLink, cred: &Cred, op: &ReadOp, with_layout: bool) ->
             if with_layout {
                 compound::layout_of(link, cred, &found);
             }
+            if let Some(mut body) = found.body {
+                super::acls::shown_in(&*kv, &mut body, |_| true);
+            }
         }
         ReadOp::Hold(hold::Op::Open(open))
             if link.confinement().check_reachable(InodeNo(open.ino)).is_ok() =>
@@ -666,7 +669,7 @@ fn lease_returned_inodes(
     let serving = tables.serves(session, link.generation);
     if serving && wait_policy == WaitPolicy::ForHints {
         let unnoted = granted.iter().filter(|ino| !tables.leases.is_hinted(session, **ino, wanted)).count();
-        if unnoted >= UNHINTED {
+        if unnoted >= UNHINTED || (unnoted > 0 && taken.is_some()) {
             let hint_updates = tables.hints.watch_hints();
             tables.dispatch();
             return Err(Unready::Unhinted(hint_updates));

@@ -42,10 +42,13 @@ pub(super) fn set_mode_and_owner(
     }
     inode.attr.uid = op.uid.unwrap_or(inode.attr.uid);
     inode.attr.gid = op.gid.unwrap_or(inode.attr.gid);
-    match op.mode {
-        Some(mode) => chmod(s, by.cred, inode, mode),
-        None => Ok(()),
+
+    let Some(mode) = op.mode else { return Ok(()) };
+    if op.removes_acl && inode.attr.has_acl {
+        s.tx.delete_xattr(inode.ino(), acl::ACCESS)?;
+        inode.attr.has_acl = false;
     }
+    chmod(s, by.cred, inode, mode)
 }
 
 /// Sets the permission bits and updates the ACL to match.
