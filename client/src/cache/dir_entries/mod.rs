@@ -69,6 +69,12 @@ impl Directory {
         same.find(|key| key.1 == name)
     }
 
+    /// Whether it is complete, has at most `max` entries, and each has a cookie of its own.
+    fn is_one_page(&self, max: usize) -> bool {
+        let cookies = self.entries.keys().map(|(cookie, _)| cookie);
+        self.upto == END && self.entries.len() <= max && cookies.is_sorted_by(|one, next| one < next)
+    }
+
     /// The number of entries, plus one for the directory.
     fn weight(&self) -> usize {
         self.entries.len() + 1
@@ -77,8 +83,8 @@ impl Directory {
 
 /// The cached entries of the most recently used directories.
 pub struct DirEntries {
-    /// The cluster's cookie hash key. Without it no listing is served from here, and any key works for
-    /// lookups.
+    /// The cluster's cookie hash key. Without it, only listings that fit in one page are served from here,
+    /// in another order than the master's.
     hash_key: Option<[u8; 16]>,
     dirs: LruCache<InodeNo, Directory>,
     weight: usize,
@@ -91,7 +97,7 @@ impl DirEntries {
     }
 
     pub fn cookie(&self, name: &[u8]) -> u64 {
-        dir_cookie::of_name(&self.hash_key.unwrap_or_default(), name)
+        self.hash_key.map_or_else(|| dir_cookie::local(name), |key| dir_cookie::of_name(&key, name))
     }
 
     /// Records an empty directory that this client created.
@@ -219,8 +225,12 @@ impl DirEntries {
     /// which they are valid. Returns at most `max`, except that entries with the same cookie are never split.
     #[must_use]
     pub fn page(&mut self, dir: InodeNo, after: u64, max: usize) -> Option<(DirPage, LeaseTerm)> {
-        self.hash_key?;
         let known = self.dirs.get(&dir).filter(|known| after < known.upto)?;
+        let continues_locally = after == 0 || dir_cookie::is_local(after);
+        if self.hash_key.is_none() && !(continues_locally && known.is_one_page(max)) {
+            return None;
+        }
+
         let buffer = Vec::with_capacity(max.min(known.entries.len()));
         let mut page = DirPage { entries: buffer, end: known.upto == END };
         for ((cookie, name), named) in
