@@ -13,7 +13,7 @@ use crate::failures::FailureLog;
 use dfs_proto::FsError;
 use dfs_proto::InodeNo;
 use dfs_proto::limits::BEHIND_MAX;
-use dfs_proto::v1::{self, Behind as Made, hold, mutation, query, request};
+use dfs_proto::v1::{self, Behind as Made, WaitCause, hold, mutation, query, request};
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -67,8 +67,14 @@ pub(crate) struct OpTracker {
     opened: HashMap<u64, QueuePosition>,
     /// The last resize, which needs the file to be open.
     resized: HashMap<u64, QueuePosition>,
-    /// The last change of permissions.
+    /// The last request for a version, which needs that too.
+    versioned: HashMap<u64, QueuePosition>,
+    /// The last change of permissions, and the last that gives the inode another owner.
     rights_changed: HashMap<u64, QueuePosition>,
+    owner_changed: HashMap<u64, QueuePosition>,
+    /// The last open, and the last change of permissions, of any inode.
+    last_open: Option<QueuePosition>,
+    last_rights_change: Option<QueuePosition>,
     /// The last operation that adds a name.
     pub last_naming: Option<QueuePosition>,
     last_frame_at: Option<Instant>,
@@ -102,13 +108,23 @@ impl OpTracker {
 
     /// Whether the client may acknowledge an operation before the master applies it.
     pub fn is_allowed(&self, now: Instant) -> bool {
+        self.check_allowed(now).is_ok()
+    }
+
+    /// The same, with the cause if it may not.
+    pub fn check_allowed(&self, now: Instant) -> Result<(), WaitCause> {
         let follows_refusal = self.refused.is_some_and(|at| now < at + SYNCHRONOUS_AFTER_REFUSAL);
         let all_are_leased =
             self.unanswered.first().is_none_or(|oldest| *oldest >= self.own_from) && self.revoked.is_empty();
-        self.unanswered.len() < self.limit()
-            && self.has_recent_frame(now)
-            && !follows_refusal
-            && all_are_leased
+        if !self.has_recent_frame(now) || follows_refusal || !all_are_leased {
+            return Err(WaitCause::Health);
+        }
+
+        match self.limit() {
+            limit if self.unanswered.len() < limit => Ok(()),
+            BEHIND_MAX => Err(WaitCause::Backlog),
+            _ => Err(WaitCause::Quota),
+        }
     }
 
     /// The session has ended. `next` is the next position.
@@ -145,6 +161,7 @@ impl OpTracker {
     /// Records that an operation registers an open with the master.
     pub fn opens(&mut self, place: QueuePosition, ino: u64) {
         self.opened.insert(ino, place);
+        self.last_open = Some(place);
     }
 
     /// Records that an operation resizes a file.
@@ -153,13 +170,42 @@ impl OpTracker {
     }
 
     /// Records that an operation changes an inode's permissions.
-    pub fn changes_rights(&mut self, place: QueuePosition, ino: u64) {
+    pub fn changes_rights(&mut self, place: QueuePosition, ino: u64, changes_owner: bool) {
         self.rights_changed.insert(ino, place);
+        self.last_rights_change = Some(place);
+        if changes_owner {
+            self.owner_changed.insert(ino, place);
+        }
     }
 
     /// Whether such an operation is unanswered.
     pub fn is_changing_rights(&self, ino: u64) -> bool {
         self.rights_changed.get(&ino).is_some_and(|place| self.unanswered.contains(place))
+    }
+
+    /// The same for one that gives the inode another owner.
+    pub fn is_changing_owner(&self, ino: u64) -> bool {
+        self.owner_changed.get(&ino).is_some_and(|place| self.unanswered.contains(place))
+    }
+
+    /// Whether a change of any inode's permissions may be unanswered.
+    pub fn is_changing_any_rights(&self) -> bool {
+        self.last_rights_change.is_some_and(|place| !self.is_over(Barrier::All(place)))
+    }
+
+    /// Whether an open of any file may be unanswered.
+    pub fn is_opening_any(&self) -> bool {
+        self.last_open.is_some_and(|place| !self.is_over(Barrier::All(place)))
+    }
+
+    /// Records that an operation keeps a version of a file.
+    pub fn keeps_version(&mut self, place: QueuePosition, ino: u64) {
+        self.versioned.insert(ino, place);
+    }
+
+    /// Whether such an operation is unanswered.
+    pub fn is_keeping_version(&self, ino: u64) -> bool {
+        self.versioned.get(&ino).is_some_and(|place| self.unanswered.contains(place))
     }
 
     /// An operation was answered, or never will be.
@@ -182,8 +228,16 @@ impl OpTracker {
     }
 
     fn places(&mut self) -> impl Iterator<Item = &mut HashMap<u64, QueuePosition>> {
-        [&mut self.touched, &mut self.born, &mut self.opened, &mut self.resized, &mut self.rights_changed]
-            .into_iter()
+        [
+            &mut self.touched,
+            &mut self.born,
+            &mut self.opened,
+            &mut self.resized,
+            &mut self.versioned,
+            &mut self.rights_changed,
+            &mut self.owner_changed,
+        ]
+        .into_iter()
     }
 
     /// An operation on these inodes failed.
@@ -213,6 +267,11 @@ impl OpTracker {
     /// The barrier for all unanswered operations.
     pub fn all(&self) -> Barrier {
         self.unanswered.last().map_or(Barrier::Nothing, |place| Barrier::All(*place))
+    }
+
+    /// The same for those that rely on leases of this session.
+    pub fn all_own(&self) -> Barrier {
+        self.unanswered.last().map_or(Barrier::Nothing, |place| Barrier::Own(*place))
     }
 
     /// Whether an unanswered operation touches an inode.
@@ -272,7 +331,8 @@ impl OpTracker {
             Needs::Born(ino) => self.birth(ino),
             // A create also opens the file.
             Needs::Opened(ino) => {
-                self.birth(ino).max(self.last(&self.opened, [ino])).max(self.last_resize(ino))
+                let authorized = self.last_resize(ino).max(self.last(&self.versioned, [ino]));
+                self.birth(ino).max(self.last(&self.opened, [ino])).max(authorized)
             }
             Needs::Settled(inos) => self.last(&self.touched, inos),
             Needs::All(_) => self.all(),
@@ -303,7 +363,7 @@ enum Needs {
     Nothing,
     /// An inode, whatever its names and attributes are.
     Born(u64),
-    /// An inode, and this client's opens of it with the resizes that they authorize.
+    /// An inode, and this client's opens of it with the resizes and versions that they authorize.
     Opened(u64),
     /// These inodes in the state that programs have seen.
     Settled([u64; 2]),

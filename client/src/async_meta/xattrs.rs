@@ -5,7 +5,7 @@
 use crate::leases::LeaseTerm;
 use bytes::Bytes;
 use dfs_proto::InodeNo;
-use dfs_proto::v1::{Attr, mutation};
+use dfs_proto::v1::{Attr, WaitCause, mutation};
 use lru::LruCache;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -18,8 +18,13 @@ const NAMES_MAX: usize = 1024;
 /// Longer values are set synchronously, because many operations may be queued in memory.
 const VALUE_MAX: usize = 4096;
 
-/// An inode's xattr names, and the lease term in which they are valid.
-type Names = (LeaseTerm, BTreeSet<Bytes>);
+/// An inode's xattr names.
+struct Names {
+    /// The lease term in which they are valid.
+    term: LeaseTerm,
+    names: BTreeSet<Bytes>,
+    relies_on_owner: bool,
+}
 
 /// The complete xattr names of recently changed inodes.
 pub(crate) struct KnownXattrs(Mutex<LruCache<InodeNo, Names>>);
@@ -38,32 +43,49 @@ impl KnownXattrs {
         attr: &Attr,
         term: LeaseTerm,
         change: &mutation::Op,
-        submit: impl FnOnce() -> Option<T>,
-    ) -> Option<T> {
+        submit: impl FnOnce() -> Result<T, WaitCause>,
+    ) -> Result<T, WaitCause> {
         let ino = InodeNo(attr.ino);
         let mut inodes = self.0.lock();
         if attr.bare {
-            inodes.put(ino, (term, BTreeSet::new()));
+            inodes.put(ino, Names { term, names: BTreeSet::new(), relies_on_owner: false });
         }
 
-        let (_, names) = inodes.get_mut(&ino).filter(|(since, _)| *since == term)?;
+        let known = inodes.get_mut(&ino).filter(|known| known.term == term);
+        let names = &mut known.ok_or(WaitCause::NotCached)?.names;
         match change {
             mutation::Op::SetXattr(set) if set.value.len() <= VALUE_MAX => {
                 let is_there = names.contains(&set.name);
                 let refused = if is_there { set.create } else { set.replace };
                 let fits =
                     is_there || names.iter().map(Bytes::len).sum::<usize>() + set.name.len() <= NAMES_MAX;
-                let accepted = if fits && !refused { submit() } else { None }?;
+                if refused || !fits {
+                    return Err(WaitCause::Operation);
+                }
+
+                let accepted = submit()?;
                 names.insert(set.name.clone());
-                Some(accepted)
+                Ok(accepted)
             }
             mutation::Op::RemoveXattr(gone) if names.contains(&gone.name) => {
                 let accepted = submit()?;
                 names.remove(&gone.name);
-                Some(accepted)
+                Ok(accepted)
             }
-            _ => None,
+            _ => Err(WaitCause::Operation),
         }
+    }
+
+    /// Records that a change which waits for the file's data needs the owner's permission to write.
+    pub fn rely_on_owner(&self, ino: InodeNo) {
+        if let Some(known) = self.0.lock().peek_mut(&ino) {
+            known.relies_on_owner = true;
+        }
+    }
+
+    /// Whether there has been such a change.
+    pub fn relies_on_owner(&self, ino: InodeNo) -> bool {
+        self.0.lock().peek(&ino).is_some_and(|known| known.relies_on_owner)
     }
 
     /// Invalidates an inode's names, because its xattrs were changed another way.
@@ -91,7 +113,7 @@ mod tests {
         let changed = Attr { bare: false, ..bare };
         let named = |name: &str| SetXattr { name: name.to_owned().into(), ..SetXattr::default() };
         let apply_async =
-            |attr: &Attr, change: mutation::Op| xattrs.change(attr, term(), &change, || Some(())).is_some();
+            |attr: &Attr, change: mutation::Op| xattrs.change(attr, term(), &change, || Ok(())).is_ok();
         let set = |attr: &Attr, change: SetXattr| apply_async(attr, mutation::Op::SetXattr(change));
 
         let remove = |attr: &Attr, name: &str| {
@@ -120,7 +142,10 @@ mod tests {
         let name = "0".repeat(NAMES_MAX / 4);
         let refused =
             mutation::Op::RemoveXattr(RemoveXattr { name: name.clone().into(), ..RemoveXattr::default() });
-        assert_eq!(xattrs.change(&changed, term(), &refused, || None::<()>), None);
+        assert_eq!(
+            xattrs.change(&changed, term(), &refused, || Err::<(), _>(WaitCause::Health)),
+            Err(WaitCause::Health)
+        );
         assert!(remove(&changed, &name), "nothing was told, nothing was removed");
 
         xattrs.forget(ino);

@@ -1,6 +1,7 @@
 //! Cached attributes: lookups, and updates from responses and from this client's own mutations.
 
 use super::{Cache, CachedAttr, Ticket};
+use crate::async_meta::ordered_queue::QueuePosition;
 use crate::leases::LeaseTerm;
 use dfs_proto::InodeNo;
 use dfs_proto::v1::{Attr, Timestamp, TouchItem};
@@ -54,20 +55,20 @@ impl Cache {
     }
 
     /// Applies a local change to the names or xattrs of an inode under this client's write lease. `before`:
-    /// its earlier attributes. `after_bytes`: the change waits for the inode's data to be committed, which
-    /// [`Cache::names_follow`] reports. Returns the new attributes.
+    /// its earlier attributes. `after_bytes`: the change's position, if it waits for the inode's data to be
+    /// committed, which [`Cache::names_follow`] reports. Returns the new attributes.
     pub fn apply_local_after_data(
         &self,
         before: &Attr,
-        after_bytes: bool,
+        after_bytes: Option<QueuePosition>,
         change: impl FnOnce(&mut Attr),
     ) -> Attr {
         let ino = InodeNo(before.ino);
         self.changed(ino);
         let term = self.leases.term(ino);
         let mut shard = self.attr_shard(ino);
-        if after_bytes {
-            self.ahead.add(ino);
+        if let Some(place) = after_bytes {
+            self.ahead.add(ino, place);
         }
 
         // A commit response may have arrived since the caller read `before`.
@@ -82,14 +83,20 @@ impl Cache {
 
     /// Records that the data that a name change waited for is committed or lost. `follows`: the change now
     /// goes ahead.
-    pub fn names_follow(&self, ino: InodeNo, follows: bool) {
+    pub fn names_follow(&self, ino: InodeNo, place: QueuePosition, follows: bool) {
         let shard = self.attr_shard(ino);
-        self.ahead.remove(ino);
+        self.ahead.remove(ino, place);
         let known = shard.peek(&ino.get()).copied();
         drop(shard);
         if let Some(CachedAttr { attr, term }) = known.filter(|_| follows) {
             self.seen(&attr, term);
         }
+    }
+
+    /// Whether a change of an inode's names or xattrs waits for its data.
+    #[must_use]
+    pub fn has_followers(&self, ino: InodeNo) -> bool {
+        self.ahead.of(ino) > 0
     }
 
     /// Caches a commit response. Preserves acknowledged name and xattr changes that are ordered after the

@@ -12,6 +12,7 @@
 //! * Entries that an in-flight mutation of this client touches are bypassed until it is answered
 //!   (`in_flight_mutations.rs`).
 
+mod acls;
 mod attrs;
 mod busy_dirs;
 mod dir_entries;
@@ -19,6 +20,7 @@ mod in_flight_mutations;
 mod listing_updates;
 mod names;
 
+use crate::async_meta::ordered_queue::QueuePosition;
 use crate::leases::{LeaseTerm, Leases, Seen};
 use bytes::Bytes;
 use dfs_proto::InodeNo;
@@ -67,6 +69,7 @@ pub struct Cache {
     stamps: Vec<AtomicU64>,
     in_flight: InFlightMutations,
     attrs: Vec<Mutex<LruCache<u64, CachedAttr>>>,
+    acls: Mutex<acls::AclCache>,
     ahead: PendingNameChanges,
     /// Notified when attributes are cached.
     learned: AttrWaiters,
@@ -110,11 +113,11 @@ struct CachedAttr {
     term: Option<LeaseTerm>,
 }
 
-/// For each inode, how many namespace changes wait for its data to be committed. The cached attributes
+/// For each inode, the namespace changes that wait for its data to be committed. The cached attributes
 /// already include these changes; the answers to the commits do not.
 #[derive(Default)]
 struct PendingNameChanges {
-    of: Mutex<HashMap<InodeNo, u64>>,
+    of: Mutex<HashMap<InodeNo, Vec<QueuePosition>>>,
     /// The size of the map, so that lookups skip the lock when it is empty.
     inodes: AtomicUsize,
 }
@@ -124,27 +127,27 @@ impl PendingNameChanges {
         if self.inodes.load(Ordering::SeqCst) == 0 {
             return 0;
         }
-        self.lock().get(&ino).copied().unwrap_or(0)
+        self.lock().get(&ino).map_or(0, |places| places.len() as u64)
     }
 
-    fn add(&self, ino: InodeNo) {
+    fn add(&self, ino: InodeNo, place: QueuePosition) {
         let mut of = self.lock();
-        *of.entry(ino).or_default() += 1;
+        of.entry(ino).or_default().push(place);
         self.inodes.store(of.len(), Ordering::SeqCst);
     }
 
-    fn remove(&self, ino: InodeNo) {
+    fn remove(&self, ino: InodeNo, place: QueuePosition) {
         let mut of = self.lock();
-        if let Some(count) = of.get_mut(&ino) {
-            *count -= 1;
-            if *count == 0 {
+        if let Some(places) = of.get_mut(&ino) {
+            places.retain(|other| *other != place);
+            if places.is_empty() {
                 of.remove(&ino);
             }
         }
         self.inodes.store(of.len(), Ordering::SeqCst);
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<InodeNo, u64>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<InodeNo, Vec<QueuePosition>>> {
         self.of.lock()
     }
 }
@@ -208,6 +211,7 @@ impl Cache {
             stamps: (0..STAMPS).map(|_| AtomicU64::new(0)).collect(),
             in_flight: InFlightMutations::default(),
             attrs: (0..SHARDS).map(|_| Mutex::new(LruCache::new(shard))).collect(),
+            acls: Mutex::new(acls::AclCache::new()),
             ahead: PendingNameChanges::default(),
             learned: AttrWaiters::default(),
             names: (0..SHARDS).map(|_| Mutex::new(LruCache::new(shard))).collect(),

@@ -213,8 +213,8 @@ fn names_change_after_bytes_whose_commit_is_answered_later() {
     let before = Attr { nlink: 1, ..attr(7, 5) };
     cache.learn(&fresh(&cache), &before);
 
-    let linked = cache.apply_local_after_data(&before, true, gains_name);
-    cache.apply_local_after_data(&linked, true, gains_name);
+    let linked = cache.apply_local_after_data(&before, Some(QueuePosition(1)), gains_name);
+    cache.apply_local_after_data(&linked, Some(QueuePosition(2)), gains_name);
     assert_eq!(cached(), Some((0, 3, 7)));
 
     // The data may take more than one commit.
@@ -228,18 +228,18 @@ fn names_change_after_bytes_whose_commit_is_answered_later() {
     leases.settle_lost(ino, 7);
     leases.confirmed(clock.boot(), Duration::from_secs(20));
     leases.granted(ino, Kind::Write, 1, SEEN);
-    cache.names_follow(ino, true);
+    cache.names_follow(ino, QueuePosition(1), true);
     answer(300, 2, 9);
     assert_eq!(cached(), Some((300, 3, 10)));
 
-    cache.names_follow(ino, true);
+    cache.names_follow(ino, QueuePosition(2), true);
     answer(400, 3, 11);
     assert_eq!(cached(), Some((400, 3, 11)));
 
     // A commit response arrives during the name change.
     let before = cache.last_attr(ino).expect("known");
     answer(500, 3, 12);
-    cache.apply_local_after_data(&before, true, gains_name);
+    cache.apply_local_after_data(&before, Some(QueuePosition(3)), gains_name);
     assert_eq!(cached(), Some((500, 4, 13)));
 
     // The prediction was wrong, so the link count must be queried again.
@@ -257,7 +257,8 @@ fn a_late_commit_response_does_not_undo_a_change_that_was_answered_first() {
     cache.learn(&fresh(&cache), &created);
 
     // A link is sent with the commit. A new ACL waits for that link, but not for the commit's response.
-    cache.apply_local_after_data(&created, true, |attr| (attr.nlink, attr.version) = (2, 2));
+    cache
+        .apply_local_after_data(&created, Some(QueuePosition(1)), |attr| (attr.nlink, attr.version) = (2, 2));
     let restricted = Attr { size: 4, nlink: 2, has_acl: true, ..attr(7, 4) };
     cache.learn(&fresh(&cache), &restricted);
     cache.committed(&fresh(&cache), &Attr { size: 4, nlink: 1, ..attr(7, 2) });
@@ -331,4 +332,39 @@ fn a_resized_cache_holds_fewer_attributes() {
         cache.put_attr(&fresh(&cache), &attr(*ino, 1));
     }
     assert_eq!(inos.iter().filter_map(|ino| cache.attr(InodeNo(*ino))).count(), 16);
+}
+
+#[test]
+fn acls_last_for_one_lease_term_and_never_go_back() {
+    use dfs_proto::posix::acl::{Acl, AclEntry, Tag};
+
+    let (cache, leases, _clock) = cache(&[]);
+    let ino = InodeNo(7);
+    let sent = |version, perm| {
+        let entries =
+            [Tag::UserObj, Tag::GroupObj, Tag::Other].map(|tag| AclEntry { tag, perm, id: u32::MAX });
+        let default = Acl::from_entries(entries.into()).expect("valid").encode().into();
+        dfs_proto::v1::InodeAcls { ino: 7, version, default, ..Default::default() }
+    };
+    let dir = Attr { has_default_acl: true, ..attr(7, 5) };
+    let cached = || cache.with_acls(dir).default_acl().map(Acl::mode);
+
+    cache.put_acls(&fresh(&cache), &sent(5, 7));
+    assert_eq!(cached(), None, "no lease");
+    leases.granted(ino, Kind::Write, 1, SEEN);
+    cache.put_attr(&fresh(&cache), &dir);
+    cache.put_acls(&fresh(&cache), &sent(5, 7));
+    cache.put_acls(&fresh(&cache), &sent(4, 1));
+    assert_eq!(cached(), Some(0o777), "the listing lacked an unanswered change");
+
+    let early = fresh(&cache);
+    cache.forget_acls(ino);
+    cache.put_acls(&early, &sent(5, 7));
+    assert_eq!(cached(), None, "an own change overtook the response");
+
+    cache.put_acls(&fresh(&cache), &sent(6, 5));
+    assert_eq!(cached(), Some(0o555));
+    leases.forget(ino);
+    leases.granted(ino, Kind::Write, 2, SEEN);
+    assert_eq!(cached(), None, "another client had it meanwhile");
 }

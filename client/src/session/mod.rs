@@ -32,6 +32,7 @@ pub use crate::async_meta::ordered_queue::QueuePosition;
 use crate::async_meta::tracker::Barrier;
 use crate::leases::{Kind, LeaseTerm, Leases, Unclean};
 use crate::{ClientConfig, Defaults, Master};
+pub(crate) use async_meta::submit::check_version_kept;
 pub use async_meta::submit::{FailedOp, PendingOp};
 use async_trait::async_trait;
 use dfs_env::{Env, runtime};
@@ -298,13 +299,29 @@ impl Session {
 
     /// Opens a file for reading as a delegated open, if a lease keeps its inode alive. False: ask the master.
     #[must_use]
-    pub fn open_delegated(&self, cred: &Cred, ino: InodeNo) -> bool {
-        !self.has_report_backlog() && self.shared.state().open_delegated(cred, ino)
+    pub fn open_delegated(&self, cred: &Cred, ino: InodeNo, owner: Option<u32>) -> bool {
+        !self.has_report_backlog() && self.shared.state().open_delegated(cred, ino, owner)
     }
 
-    /// Whether a file has an open that the master has not counted yet.
-    pub(crate) fn has_unregistered_open(&self, ino: InodeNo) -> bool {
-        self.shared.state().has_unregistered_open(ino.get())
+    /// Whether a change of a file's permissions could make the master refuse an open that it has not counted
+    /// yet. `owner`: the file's, unless the change gives it another.
+    pub(crate) fn endangers_open(&self, ino: InodeNo, owner: Option<u32>) -> bool {
+        self.shared.state().endangers_open(ino.get(), owner)
+    }
+
+    /// Whether an asynchronous open of any file may be unanswered.
+    pub(crate) fn is_opening_any(&self) -> bool {
+        self.shared.state().async_meta.tracker.is_opening_any()
+    }
+
+    /// Whether an asynchronous request for a version of a file is unanswered.
+    pub(crate) fn is_keeping_version(&self, ino: InodeNo) -> bool {
+        self.shared.state().async_meta.tracker.is_keeping_version(ino.get())
+    }
+
+    /// Closes one delegated open of a file. False: there is none.
+    pub(crate) fn close_delegated(&self, ino: InodeNo) -> bool {
+        self.shared.state().handles.close_delegated(ino)
     }
 
     /// Whether an asynchronous open of a file, or the registration of a delegated one, is unanswered.
@@ -317,7 +334,7 @@ impl Session {
     /// # Errors
     /// As [`Session::hold_later`].
     pub async fn close(&self, ino: InodeNo) -> FsResult<()> {
-        if self.shared.state().handles.close_delegated(ino) {
+        if self.close_delegated(ino) {
             return Ok(());
         }
         self.close_registered(ino).await
@@ -370,8 +387,8 @@ impl Session {
     }
 
     /// Submits an asynchronous operation whose outcome is certain, under write leases on every inode that it
-    /// touches. The caller may acknowledge it at once. Returns its position. None: the caller must wait for
-    /// the master.
+    /// touches. The caller may acknowledge it at once. Returns its position, or why the caller must wait
+    /// for the master.
     ///
     /// With `previous_rights`, a change of mode or owner outlasts a lost
     /// lease.
@@ -382,14 +399,14 @@ impl Session {
         made: v1::Behind,
         pending_op: PendingOp,
         previous_rights: Option<v1::Rights>,
-    ) -> Option<QueuePosition> {
+    ) -> Result<QueuePosition, WaitCause> {
         let submitted = self.shared.state().submit_async(cred, change, made, pending_op, previous_rights);
-        let (place, surplus) = submitted.ok()?;
+        let (place, surplus) = submitted?;
         self.shared.wake_soon();
         if let Some(recall) = surplus {
             self.shared.settle(Outcome { recalls: vec![recall], ..Outcome::default() });
         }
-        Some(place)
+        Ok(place)
     }
 
     /// Commits stored data to a file, ahead of the asynchronous operations that follow that data.
@@ -512,6 +529,12 @@ impl Session {
     /// When the session is broken.
     pub async fn leased_changes_made(&self, ino: InodeNo) -> FsResult<()> {
         self.shared.catch_up(|state| state.async_meta.tracker.leased(ino.get()), None).await
+    }
+
+    /// The same for all that have been acknowledged so far.
+    pub(crate) async fn all_leased_changes_made(&self) -> FsResult<()> {
+        let barrier = self.shared.state().async_meta.tracker.all_own();
+        self.shared.catch_up(|_| barrier, None).await
     }
 
     /// As [`Master::mutate`], and what may be cached of the answer.

@@ -77,16 +77,20 @@ impl Session {
         self.monitoring().is_low_on_space.load(Ordering::Relaxed)
     }
 
+    /// Whether some directory's opens are audited.
+    pub(crate) fn audits_opens(&self) -> bool {
+        self.monitoring().reports_opens.load(Ordering::Relaxed)
+    }
+
     /// Whether opens are audited and the leader lags behind. An open then waits for it, which bounds the
     /// queue of reports.
     pub(super) fn has_report_backlog(&self) -> bool {
-        self.monitoring().reports_opens.load(Ordering::Relaxed)
-            && self.shared.window.available_permits() < limits::SESSION_WINDOW / 2
+        self.audits_opens() && self.shared.window.available_permits() < limits::SESSION_WINDOW / 2
     }
 
     /// Reports a delegated open for the audit log, if the leader asks for that. Does not wait.
     pub(crate) async fn report_open(&self, cred: &Cred, ino: InodeNo) {
-        if self.monitoring().reports_opens.load(Ordering::Relaxed)
+        if self.audits_opens()
             && let Err(error) =
                 self.hold_later(cred, hold::Op::ReportOpen(v1::ReportOpen { ino: ino.get() })).await
         {

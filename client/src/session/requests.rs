@@ -16,7 +16,7 @@
 
 use super::async_meta::submit::{FailedOp, PendingOp};
 use super::classify::{attr_in, lock_in, locks_of, parents_of};
-use super::delegation::opens::Opens;
+use super::delegation::opens::{Opens, opens_in_any_mode};
 use super::fencing::{Call, Fence, call_of, fence_of};
 use super::state::SessionState;
 use crate::async_meta::ordered_queue::QueuePosition;
@@ -49,12 +49,14 @@ pub struct Response {
     pub seen: Option<Seen>,
     /// The master has answered: a mutation was applied, or never will be.
     pub answered: bool,
+    /// Those of leased inodes in the result.
+    pub acls: Vec<v1::InodeAcls>,
 }
 
 impl Response {
     /// A response for a request that the master did not answer.
     pub fn nothing(error: FsError) -> Self {
-        Self { result: Err(error), seen: None, answered: false }
+        Self { result: Err(error), seen: None, answered: false, acls: Vec::new() }
     }
 }
 
@@ -199,10 +201,13 @@ impl SessionState {
 
     /// Opens a file for reading as a delegated open, under a lease on its inode. False: there is no lease, the
     /// master is silent, or the registration could overtake the change of permissions that allows it.
-    pub fn open_delegated(&mut self, cred: &Cred, ino: InodeNo) -> bool {
+    /// `owner`: the file's, unless a buffered chown changes it.
+    pub fn open_delegated(&mut self, cred: &Cred, ino: InodeNo, owner: Option<u32>) -> bool {
+        let tracker = &self.async_meta.tracker;
+        let lasting_owner = if tracker.is_changing_owner(ino.get()) { None } else { owner };
         let is_allowed = self.connection.welcomed
-            && self.async_meta.tracker.has_recent_frame(Instant::now())
-            && !self.async_meta.tracker.is_changing_rights(ino.get())
+            && tracker.has_recent_frame(Instant::now())
+            && (!tracker.is_changing_rights(ino.get()) || opens_in_any_mode(cred, lasting_owner))
             && self.leasing.leases.kind(ino).is_some();
         if is_allowed {
             self.handles.delegated_opens.open(ino.get(), cred);
@@ -480,7 +485,7 @@ impl SessionState {
                 if pending.leads && result.is_err() {
                     self.mark_for_replay(reply.seq + 1);
                 }
-                self.complete(pending, Response { result, seen, answered: true }, outcome);
+                self.complete(pending, Response { result, seen, answered: true, acls: reply.acls }, outcome);
             }
         }
 
@@ -518,7 +523,7 @@ impl SessionState {
                     if pending.awaits.is_some() || pending_op.came_after_bytes(body) {
                         self.record_applied_with_data(pending_op, body);
                     }
-                    self.compare(pending_op, body, outcome);
+                    self.compare(&pending, body, outcome);
                 }
             }
         }

@@ -527,13 +527,13 @@ fn delegated_opens_are_registered_only_when_the_master_needs_them() {
     let mut state = connected();
     let cred = Cred { uid: 5, ..Cred::default() };
     let ino = InodeNo(9);
-    assert!(!state.open_delegated(&cred, ino), "nothing keeps the inode");
+    assert!(!state.open_delegated(&cred, ino, None), "nothing keeps the inode");
     answered(
         &mut state,
         vec![Reply { grant: 1, read_leases: vec![9, 10], ..reply(0, Body::Names(v1::Names::default())) }],
     );
-    assert!(state.open_delegated(&cred, ino) && state.open_delegated(&cred, ino));
-    assert!(state.open_delegated(&cred, InodeNo(10)) && state.handles.close_delegated(InodeNo(10)));
+    assert!(state.open_delegated(&cred, ino, None) && state.open_delegated(&cred, ino, None));
+    assert!(state.open_delegated(&cred, InodeNo(10), None) && state.handles.close_delegated(InodeNo(10)));
     assert!(state.handles.close_delegated(ino) && sent(&mut state).is_empty());
 
     // Before it returns the lease, the client registers the open and waits for the answer.
@@ -558,12 +558,12 @@ fn delegated_opens_are_registered_before_a_removal_and_on_reconnect() {
         &mut state,
         vec![Reply { grant: 1, read_leases: vec![9, 10], ..reply(0, Body::Names(v1::Names::default())) }],
     );
-    assert!(state.open_delegated(&Cred::default(), InodeNo(9)));
+    assert!(state.open_delegated(&Cred::default(), InodeNo(9), None));
     assert_eq!(state.before(&query()), Barrier::Nothing);
     assert!(sent(&mut state).is_empty());
     assert_ne!(state.before(&mutation()), Barrier::Nothing);
     assert_eq!(sent(&mut state).len(), 1);
-    assert!(state.open_delegated(&Cred::default(), InodeNo(10)));
+    assert!(state.open_delegated(&Cred::default(), InodeNo(10), None));
 
     let hello = state.hello("n", "h", NOW);
     assert_eq!(hello.opens.iter().map(|open| (open.ino, open.count)).collect::<Vec<_>>(), [(10, 1)]);

@@ -187,7 +187,10 @@ impl AsyncOps {
         {
             let (touched, born) = tracker::touched(change, &made);
             let concerned = if pending.is_reported_by_fence() { &[] } else { &touched[..] };
-            self.tracker.refused(concerned, born, error, Instant::now());
+            // The data is stored even if no version is, so the program gets no error.
+            if !change.keeps_version() {
+                self.tracker.refused(concerned, born, error, Instant::now());
+            }
 
             if let Some(ino) =
                 tracker::resized(change).filter(|_| tracker::empties(change) || !request.earlier.is_empty())

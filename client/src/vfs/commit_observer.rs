@@ -129,7 +129,7 @@ impl Master for CommitObserver {
     }
 
     fn followed(&self, ino: InodeNo, place: QueuePosition, committed: FsResult<Option<v1::Attr>>) {
-        self.cache.names_follow(ino, committed.is_ok());
+        self.cache.names_follow(ino, place, committed.is_ok());
         self.session.followed(place, committed);
     }
 

@@ -194,6 +194,11 @@ impl ClientState {
             tracing::debug!(%ino, %error, "the session ended before a lease was returned");
         }
 
+        // A user identity's operations rely on its permission to search all directories above them.
+        if self.session.user().is_some() && term.is_some() && keep.is_none() && self.is_known_dir(ino) {
+            let _session_ended = self.session.all_leased_changes_made().await;
+        }
+
         // Invalidate pages first: the kernel writes back dirty pages of shared mappings, which are buffered
         // and committed before other clients proceed. No other writes are buffered after the recall.
         if let Some(kernel) = self.kernel.get() {
@@ -323,13 +328,14 @@ impl ClientState {
         let ticket = self.cache.ticket();
         let take = v1::TakeLease { ino: ino.get(), kind: kind.into() };
         let response = self.session.get(cred, hold::Op::TakeLease(take)).await;
+        let ticket = self.accept(ticket, &response);
         match response.result? {
             answer::Body::Leased(leased) => {
                 if kind == LeaseKind::LeaseWrite {
                     self.reset_credit(ino, leased.credit);
                 }
                 if let Some(attr) = &leased.attr {
-                    self.cache.put_attr(&ticket.at(response.seen), attr);
+                    self.cache.put_attr(&ticket, attr);
                 }
                 Ok(())
             }

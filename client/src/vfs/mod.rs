@@ -15,6 +15,7 @@ mod lease_recall;
 mod metrics;
 mod open_files;
 mod ops;
+mod permissions;
 mod quota_credit;
 mod recovery;
 pub mod removals;
@@ -25,6 +26,7 @@ mod statahead;
 mod sync_mutation;
 mod takeover;
 mod task_tracker;
+mod tree_scan;
 
 pub use handle_errors::HandleErrors;
 pub use lease_recall::Kernel;
@@ -85,6 +87,7 @@ pub struct Client {
 /// |---|---|
 /// | `ops/` | the steps of system calls |
 /// | `sync_mutation.rs`, `async_meta/` | change metadata, with or without waiting for the master |
+/// | `permissions.rs` | tell whether the master is certain to allow a call |
 /// | `lease_recall.rs`, `quota_credit.rs` | acquire and return leases, and their quota credit |
 /// | `sharing/` | hand files to other clients, and follow their changes of a directory |
 /// | `recovery/` | commit or save data whose lease was lost; keep and replay the journal |
@@ -123,6 +126,10 @@ struct ClientState {
     pub async_meta: AsyncMeta,
     /// Predicts the directories that a tree walk lists next.
     pub statahead: Statahead,
+    /// Predicts the directories whose entries a program looks up or changes next.
+    pub tree_scan: tree_scan::TreeScan,
+    /// The opens of closed files that the master still counts.
+    pub lingering: Arc<ops::file::LingeringOpens>,
     /// Predicts the files that another client reads next.
     pub handoffs: sharing::Handoffs,
     /// Predicts the lookups that an open follows.
@@ -357,6 +364,8 @@ impl ClientState {
             background: Background::default(),
             async_meta,
             statahead: Statahead::default(),
+            tree_scan: tree_scan::TreeScan::default(),
+            lingering: Arc::default(),
             handoffs: sharing::Handoffs::default(),
             open_intent: ops::file::OpenIntent::default(),
             removed: RemovedInodes::default(),

@@ -45,7 +45,7 @@ impl ClientState {
         let response = self.session.change_within(cred, change, UNANSWERED, invalidate).await;
         guard.answered = response.answered;
         self.async_meta.moved_bytes.store(0, Ordering::Relaxed);
-        (FinishedMutation { _guard: guard, ticket: ticket.at(response.seen) }, response.result)
+        (FinishedMutation { _guard: guard, ticket: self.accept(ticket, &response) }, response.result)
     }
 
     pub(super) fn invalidate_in_kernel(&self, inos: Vec<InodeNo>) {

@@ -5,7 +5,7 @@
 use super::RunNo;
 use dfs_proto::posix::capabilities::Capability;
 use dfs_proto::posix::credentials::{PRIVILEGED, SET_GID};
-use dfs_proto::v1::{Attr, Cred, SetAttr, Timestamp};
+use dfs_proto::v1::{Attr, Cred, Kind, SetAttr, Timestamp};
 
 /// The attributes that a commit can set along with its data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -15,6 +15,8 @@ pub struct AttrSet {
     pub gid: Option<u32>,
     pub atime: Option<Timestamp>,
     pub mtime: Option<Timestamp>,
+    /// With a mode: the access ACL is removed.
+    pub removes_acl: bool,
 }
 
 impl AttrSet {
@@ -22,8 +24,8 @@ impl AttrSet {
     /// commit.
     #[must_use]
     pub fn of(change: &SetAttr, now: Timestamp) -> Option<Self> {
-        let SetAttr { mode, uid, gid, atime, mtime, atime_now, mtime_now, .. } = *change;
-        let only = Self { mode, uid, gid, atime, mtime };
+        let SetAttr { mode, uid, gid, atime, mtime, atime_now, mtime_now, removes_acl, .. } = *change;
+        let only = Self { mode, uid, gid, atime, mtime, removes_acl: removes_acl && mode.is_some() };
         let rest = SetAttr { ino: change.ino, atime_now, mtime_now, ..only.change() };
         let atime = if atime_now { Some(now) } else { atime };
         let mtime = if mtime_now { Some(now) } else { mtime };
@@ -38,23 +40,36 @@ impl AttrSet {
     /// Converts to the master's request type.
     #[must_use]
     pub fn change(self) -> SetAttr {
-        let Self { mode, uid, gid, atime, mtime } = self;
-        SetAttr { mode, uid, gid, atime, mtime, ..SetAttr::default() }
+        let Self { mode, uid, gid, atime, mtime, removes_acl } = self;
+        SetAttr { mode, uid, gid, atime, mtime, removes_acl, ..SetAttr::default() }
     }
 
-    /// Whether the master is certain to allow the change, and the client can predict its result.
+    /// The change as the master applies it, if the master is certain to allow it and the client can predict
+    /// the result.
     #[must_use]
-    pub fn is_certain(self, cred: &Cred, attr: &Attr) -> bool {
+    pub fn if_certain(self, cred: &Cred, attr: &Attr) -> Option<Self> {
+        let is_valid = ![self.uid, self.gid].contains(&Some(u32::MAX))
+            && [self.atime, self.mtime].into_iter().flatten().all(|time| time.nanos < 1_000_000_000)
+            && (self.mode.is_none() || attr.kind() != Kind::Symlink);
+        let is_plain = attr.flags == 0 && !attr.has_capability;
+        // A chown clears a file's suid and sgid, so the order of the merged changes would matter.
         let chowns = self.uid.is_some() || self.gid.is_some();
-        let plain = attr.flags == 0 && !attr.has_acl && !attr.has_capability;
-        // A chown clears suid and sgid, so the order of the merged changes would matter.
-        let settled = !chowns || attr.mode & PRIVILEGED == 0;
+        let is_settled = !chowns || attr.mode & PRIVILEGED == 0 || attr.kind() == Kind::Dir;
+
         // The master checks merged changes against the old owner, so no step may depend on an earlier chown.
-        let capable = cred.is_capable_of_chown(attr, self.uid, self.gid)
+        let is_capable = cred.is_capable_of_chown(attr, self.uid, self.gid)
             && [Capability::Fowner, Capability::Fsetid].into_iter().all(|each| cred.is_capable(each, attr));
-        let allowed =
-            capable || (cred.uid == attr.uid && !chowns && self.mode.is_none_or(|mode| mode & SET_GID == 0));
-        plain && settled && allowed
+        let stays_owner = cred.uid == attr.uid
+            && self.uid.is_none_or(|uid| uid == attr.uid)
+            && self.gid.is_none_or(|gid| gid == attr.gid || cred.in_group(gid));
+        if !is_valid || !is_plain || !is_settled || !(is_capable || stays_owner) {
+            return None;
+        }
+
+        let mut result = *attr;
+        self.show(&mut result);
+        let kept = if cred.in_group_or_capable(&result) { 0o7777 } else { 0o7777 & !SET_GID };
+        Some(Self { mode: self.mode.map(|mode| mode & kept), ..self })
     }
 
     /// Merges a later change into this one.
@@ -64,6 +79,7 @@ impl AttrSet {
         self.gid = later.gid.or(self.gid);
         self.atime = later.atime.or(self.atime);
         self.mtime = later.mtime.or(self.mtime);
+        self.removes_acl |= later.removes_acl;
     }
 
     /// Applies the change to `attr`.
@@ -73,6 +89,7 @@ impl AttrSet {
         attr.gid = self.gid.unwrap_or(attr.gid);
         attr.atime = self.atime.or(attr.atime);
         attr.mtime = self.mtime.or(attr.mtime);
+        attr.has_acl &= !self.removes_acl;
     }
 
     /// Clears the privileged mode bits that were set earlier, because an unprivileged user has written since.
@@ -126,13 +143,25 @@ mod tests {
         assert_eq!(AttrSet::of(&touch, at(2)), Some(AttrSet { mtime: Some(at(2)), ..set }));
         let owner = Cred { uid: 5, gid: 5, ..Cred::default() };
         let file = Attr { uid: 5, gid: 5, mode: 0o600, ..Attr::default() };
-        let chown = AttrSet { uid: Some(5), ..AttrSet::default() };
-        assert!(set.is_certain(&owner, &file) && set.is_certain(&Cred::default(), &file));
-        assert!(!set.is_certain(&Cred { uid: 6, ..owner.clone() }, &file));
-        assert!(!set.is_certain(&owner, &Attr { has_acl: true, ..file }));
-        assert!(!set.is_certain(&Cred::default(), &Attr { flags: 16, ..file }));
-        assert!(!AttrSet { mode: Some(0o2755), ..set }.is_certain(&owner, &file));
-        assert!(!chown.is_certain(&owner, &file) && chown.is_certain(&Cred::default(), &file));
-        assert!(!chown.is_certain(&Cred::default(), &Attr { mode: 0o4755, ..file }));
+        let is_certain = |set: AttrSet, cred: &Cred, attr: &Attr| set.if_certain(cred, attr) == Some(set);
+        let root = Cred::default();
+        assert!(is_certain(set, &owner, &file) && is_certain(set, &root, &file));
+        assert!(!is_certain(set, &Cred { uid: 6, ..owner.clone() }, &file));
+        assert!(is_certain(set, &owner, &Attr { has_acl: true, ..file }));
+        assert!(!is_certain(set, &root, &Attr { flags: 16, ..file }));
+
+        let chown = |uid, gid| AttrSet { uid: Some(uid), gid: Some(gid), ..AttrSet::default() };
+        assert!(is_certain(chown(5, 5), &owner, &Attr { gid: 9, ..file }));
+        assert!(!is_certain(chown(6, 5), &owner, &file) && !is_certain(chown(5, 6), &owner, &file));
+        assert!(is_certain(chown(6, 6), &root, &file));
+        assert!(!is_certain(chown(5, 5), &root, &Attr { mode: 0o4755, ..file }));
+        assert!(is_certain(chown(5, 5), &owner, &Attr { mode: 0o2755, kind: Kind::Dir.into(), ..file }));
+
+        let set_gid = AttrSet { mode: Some(0o2755), ..set };
+        assert!(is_certain(set_gid, &owner, &file));
+        assert_eq!(
+            set_gid.if_certain(&owner, &Attr { gid: 9, ..file }).and_then(|set| set.mode),
+            Some(0o755)
+        );
     }
 }

@@ -1,14 +1,13 @@
 //! The session's part in the journal: records asynchronous operations and what is sent, and sends those of a
 //! journal under replay.
 
-use super::submit::MustWait;
 use crate::journal::Journal;
 use crate::journal::record::{Body, Change, Commit, EntryId, Record, Sent};
 use crate::session::Session;
 use crate::session::classify::change_in;
 use crate::session::requests::PendingRequest;
 use crate::session::state::SessionState;
-use dfs_proto::v1::{self, Cred, EarlierSession, Request, answer, mutation};
+use dfs_proto::v1::{self, Cred, EarlierSession, Request, WaitCause, answer, mutation};
 use dfs_proto::{FsResult, InodeNo};
 use std::sync::Arc;
 use tokio::sync::oneshot;
@@ -26,12 +25,12 @@ impl SessionState {
         change: &mutation::Op,
         behind: v1::Behind,
         previous_rights: Option<v1::Rights>,
-    ) -> Result<Option<EntryId>, MustWait> {
+    ) -> Result<Option<EntryId>, WaitCause> {
         let Some(journal) = &self.async_meta.journal else { return Ok(None) };
         let mutation = v1::Mutation { op: Some(change.clone()) };
         let change =
             Change { cred: cred.clone(), mutation, behind, previous_rights, session: self.own_session() };
-        journal.add_change(change).map(Some).or(Err(MustWait))
+        journal.add_change(change).map(Some).or(Err(WaitCause::Mount))
     }
 
     /// An acknowledged operation was answered, or never will be. A replay finishes its entries itself.

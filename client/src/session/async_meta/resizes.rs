@@ -2,21 +2,23 @@
 //! commits.
 
 use crate::async_meta::tracker::{self, Barrier};
-use crate::session::Session;
 use crate::session::requests::PendingRequest;
 use crate::session::state::SessionState;
+use crate::session::{PendingOp, Session};
 use dfs_proto::error::ErrorCode;
 use dfs_proto::v1::{self, Cred, hold, mutation, request};
 use dfs_proto::{FsError, FsResult, InodeNo};
 use tokio::time::Instant;
 
 impl SessionState {
-    /// Whether a change of a file's size or owner depends on the outcome of an unanswered request.
-    pub(super) fn is_unsafe_to_pipeline(&self, change: &mutation::Op, ino: InodeNo) -> bool {
+    /// Whether a change of a file's size or owner, or a version, depends on the outcome of an unanswered request.
+    pub(super) fn is_unsafe_to_pipeline(&self, change: &mutation::Op, op: &PendingOp) -> bool {
         let ops = &self.async_meta;
         // The master does not order an open with mutations. These need the open, or could cause its refusal.
         let follows_open = match change {
             mutation::Op::SetAttr(set) => set.by_handle || set.uid.is_some(),
+            // The data that it would follow waits for the open.
+            mutation::Op::Tree(_) => !op.after_bytes,
             other => matches!(other, mutation::Op::Fallocate(_)),
         };
         // The program may just have copied the data that it now destroys.
@@ -24,7 +26,7 @@ impl SessionState {
         // The file's commits wait for a resize, which therefore must not wait for data.
         let follows_data =
             tracker::resized(change).is_some() && !(ops.queue.is_empty() && ops.replay.is_over());
-        follows_copy || follows_data || (follows_open && ops.tracker.is_being_opened(ino.get()))
+        follows_copy || follows_data || (follows_open && ops.tracker.is_being_opened(op.ino.get()))
     }
 }
 
@@ -38,7 +40,10 @@ impl Session {
         let ops = &state.async_meta;
         let is_settled =
             ops.queue.is_empty() && ops.replay.is_over() && ops.tracker.of(ino) == Barrier::Nothing;
+        // For a user identity the master also checks the file's path.
+        let is_path_settled = self.user().is_none() || !ops.tracker.is_changing_any_rights();
         let may_be_async = is_settled
+            && is_path_settled
             && state.connection.welcomed
             && ops.tracker.is_allowed(now)
             && self.leases().may_write(InodeNo(ino));

@@ -83,6 +83,12 @@ pub(in crate::session) fn changes_rights_of(change: &mutation::Op) -> Option<u64
     }
 }
 
+/// Whether the leader lets a user open a file whatever its mode and ACL are. `owner`: the file's, unless it is
+/// about to change.
+pub(in crate::session) fn opens_in_any_mode(user: &Cred, owner: Option<u32>) -> bool {
+    user.is_root() || owner == Some(user.uid)
+}
+
 impl DelegatedOpens {
     pub fn open(&mut self, ino: u64, cred: &Cred) {
         self.0.entry(ino).or_insert_with(|| (cred.clone(), 0)).1 += 1;
@@ -98,8 +104,9 @@ impl DelegatedOpens {
         true
     }
 
-    pub fn has(&self, ino: u64) -> bool {
-        self.0.contains_key(&ino)
+    /// The user in whose name a file's opens are registered, if it has any.
+    pub fn opener(&self, ino: u64) -> Option<&Cred> {
+        self.0.get(&ino).map(|(cred, _)| cred)
     }
 
     /// Takes the opens that are about to be registered with the master.

@@ -1,6 +1,6 @@
 //! Registers delegated opens with the master, in order with the asynchronous metadata operations. No I/O.
 
-use super::opens::Opens;
+use super::opens::{Opens, opens_in_any_mode};
 use crate::session::requests::PendingRequest;
 use crate::session::state::SessionState;
 use dfs_proto::v1::{self, Request, hold, request};
@@ -9,7 +9,15 @@ use tokio::time::Instant;
 impl SessionState {
     /// Whether a file has an open that the master has not answered yet, or does not know of.
     pub fn has_unregistered_open(&self, ino: u64) -> bool {
-        self.handles.delegated_opens.has(ino) || self.async_meta.tracker.is_being_opened(ino)
+        self.handles.delegated_opens.opener(ino).is_some() || self.async_meta.tracker.is_being_opened(ino)
+    }
+
+    /// Whether a change of a file's permissions could make the master refuse such an open. `owner`: the
+    /// file's, unless the change gives it another.
+    pub fn endangers_open(&self, ino: u64, owner: Option<u32>) -> bool {
+        let opener = self.handles.delegated_opens.opener(ino);
+        opener.is_some_and(|opener| !opens_in_any_mode(opener, owner))
+            || self.async_meta.tracker.is_being_opened(ino)
     }
 
     /// Registers delegated opens with the master. Requests that rely on them must be sent after the answers.

@@ -1,74 +1,130 @@
 //! Asynchronous changes of attributes and xattrs.
 
-use super::Operand;
+use super::{Operand, OrWait, Order, require};
 use crate::data::AttrSet;
 use crate::vfs::ClientState;
 use dfs_proto::InodeNo;
-use dfs_proto::v1::{self, Attr, Cred, Kind, mutation};
+use dfs_proto::v1::{self, Attr, Cred, Kind, WaitCause, mutation};
+
+const OWNER_WRITES: u32 = 0o200;
 
 impl ClientState {
-    /// Sets the mode, owner or times of an inode without uncommitted data, asynchronously. None: only the
-    /// master can decide the outcome.
-    pub(in crate::vfs) fn set_async(&self, cred: &Cred, change: &v1::SetAttr) -> Option<Attr> {
-        if !self.allows_async(cred) {
+    /// Buffers an attribute change of a file with uncommitted data, to be committed with that data, if the
+    /// master will certainly accept it. Returns the resulting attributes.
+    pub(in crate::vfs) fn set_with_data(&self, cred: &Cred, change: &v1::SetAttr) -> Option<Attr> {
+        let ino = InodeNo(change.ino);
+        let cred = &*self.effective(cred);
+        let set = AttrSet::of(change, self.master.now())?;
+
+        // A delegated open or an xattr change either precedes this or sees the new rights.
+        let order = set.changes_rights().then(|| self.async_meta.order());
+        let (known, _) = self.cache.attr(ino)?;
+        let shown = self.overlaid(known);
+        let set = set.if_certain(cred, &shown)?;
+        if (set.changes_rights() && self.endangers_requests(set, &known, &shown))
+            || !self.may_give_away(&shown, change)
+        {
             return None;
         }
 
-        let order = self.async_meta.order();
+        self.session
+            .leases()
+            .writing(ino, None, || self.data.set_attrs(ino, cred, set))
+            .filter(|retained| *retained)?;
+        drop(order);
+        self.journal_attrs(ino).ok()?;
+
+        if set.atime.is_some() {
+            self.atimes.forget(ino);
+        }
+        Some(self.overlaid(known))
+    }
+
+    /// Whether new rights that go with a file's data could overtake an acknowledged request, and make the
+    /// master refuse it.
+    fn endangers_requests(&self, set: AttrSet, known: &Attr, shown: &Attr) -> bool {
+        let ino = InodeNo(known.ino);
+        let keeps_owner = known.uid == shown.uid && set.uid.is_none_or(|uid| uid == known.uid);
+        let owner_writes = keeps_owner && set.mode.is_none_or(|mode| mode & OWNER_WRITES != 0);
+        let endangers_follower = || self.cache.has_followers(ino) && self.xattrs.relies_on_owner(ino);
+
+        self.session.endangers_open(ino, keeps_owner.then_some(known.uid))
+            || (!owner_writes && endangers_follower())
+    }
+
+    /// Sets the mode, owner or times of an inode without uncommitted data, asynchronously.
+    pub(in crate::vfs) fn set_async(&self, cred: &Cred, change: &v1::SetAttr) -> OrWait<Attr> {
+        let (order, cred) = self.begin_async(cred)?;
+        self.set_in_order(&order, &cred, change)
+    }
+
+    pub(super) fn set_in_order(&self, order: &Order<'_>, cred: &Cred, change: &v1::SetAttr) -> OrWait<Attr> {
         let mut attr = self.clean_leased_attr(InodeNo(change.ino))?;
         let now = self.time_after(&[&attr]);
-        let set = AttrSet::of(change, now)?;
-        let no_mode = attr.kind() == Kind::Symlink && set.mode.is_some();
-        if no_mode || !set.is_certain(cred, &attr) || !self.may_give_away(&attr, change) {
-            return None;
-        }
+        let set = AttrSet::of(change, now).ok_or(WaitCause::Operation)?;
+        let set = set.if_certain(cred, &attr).ok_or(WaitCause::Permission)?;
+        self.check_reachable(order, &attr)?;
+        require(self.may_give_away(&attr, change), WaitCause::Quota)?;
+
+        // The master checks the path of a user identity's open, and does not order that with mutations.
+        let may_close_path =
+            self.session.user().is_some() && attr.kind() == Kind::Dir && set.changes_rights();
+        require(!may_close_path || !self.session.is_opening_any(), WaitCause::Order)?;
 
         let made = v1::Behind { made: Some(now), ino: 0, replaced: 0, needs: 0 };
         let change = v1::SetAttr { ino: attr.ino, ..set.change() };
-        self.submit_async(&order, cred, mutation::Op::SetAttr(change), made, &attr, false)?;
+        self.submit_async(order, cred, mutation::Op::SetAttr(change), made, &attr, false)?;
         if set.atime.is_some() {
             self.atimes.forget(InodeNo(attr.ino));
         }
         set.show(&mut attr);
         attr.changed(now);
         self.cache.apply_local(&attr);
-        Some(attr)
+        Ok(attr)
     }
 
-    /// Sets or removes an xattr asynchronously, ordered after the inode's written data. None: only the master
-    /// can decide the outcome.
-    pub(in crate::vfs) fn xattr_async(&self, cred: &Cred, ino: InodeNo, change: &mutation::Op) -> Option<()> {
-        let (mutation::Op::SetXattr(v1::SetXattr { name, .. })
-        | mutation::Op::RemoveXattr(v1::RemoveXattr { name, .. })) = change
-        else {
-            return None;
-        };
-        if !self.allows_async(cred) {
-            return None;
-        }
-
-        let order = self.async_meta.order();
+    /// Sets or removes an xattr other than an ACL asynchronously, ordered after the inode's written data.
+    pub(in crate::vfs) fn xattr_async(
+        &self,
+        cred: &Cred,
+        ino: InodeNo,
+        name: &[u8],
+        change: &mutation::Op,
+    ) -> OrWait<()> {
+        let (order, cred) = self.begin_async(cred)?;
+        let cred = &*cred;
         let Operand { attr, has_data } = self.operand(ino)?;
         if let mutation::Op::SetXattr(set) = change {
             let has_credit = self.files.state(ino).is_some_and(|file| file.is_near_quota());
-            if has_credit || !self.may_charge(&attr, (name.len() + set.value.len()) as u64) {
-                return None;
-            }
+            require(
+                !has_credit && self.may_charge(&attr, (name.len() + set.value.len()) as u64),
+                WaitCause::Quota,
+            )?;
         }
 
-        // A later chmod may reach the master first, together with the data.
-        let is_permitted = self.overlaid(attr).surely_lets_label(cred, name) && (!has_data || cred.is_root());
-        let term = self.session.leases().term(ino).filter(|_| is_permitted)?;
+        let shown = self.cache.with_acls(self.overlaid(attr));
+        require(shown.lets_label(cred, name), WaitCause::Permission)?;
+        self.check_reachable(&order, &attr)?;
+
+        // A later chmod may reach the master first, together with the data. Only the owner's right is guarded.
+        let relies_on_owner = has_data && !cred.is_root();
+        let owner_writes = cred.uid == shown.attr.uid && shown.attr.mode & OWNER_WRITES != 0;
+        require(!relies_on_owner || owner_writes, WaitCause::Data)?;
+
+        let term = self.session.leases().term(ino).ok_or(WaitCause::Lease)?;
         let now = self.time_after(&[&attr]);
         let made = v1::Behind { made: Some(now), ino: 0, replaced: 0, needs: 0 };
         let submit = || self.submit_async(&order, cred, change.clone(), made, &attr, has_data);
         let place = self.xattrs.change(&attr, term, change, submit)?;
+        if relies_on_owner {
+            self.xattrs.rely_on_owner(ino);
+        }
 
-        self.cache.apply_local_after_data(&attr, has_data, |attr| {
+        self.cache.apply_local_after_data(&attr, has_data.then_some(place), |attr| {
             attr.bare = false;
             attr.changed(now);
         });
         self.follow(&attr, has_data, place);
-        Some(())
+        Ok(())
     }
 }

@@ -16,11 +16,15 @@
 //! The master applies the operations in order, so a crash leaves a prefix of them. `fsync` on any file or
 //! directory waits for all of them.
 
+mod acls;
 mod acquire;
 mod attrs;
 mod idle;
 mod names;
 mod resize;
+mod versions;
+
+pub(super) use acquire::Change;
 
 use super::lease_recall::return_unused_lease;
 use super::{Client, ClientState, own_cred};
@@ -33,8 +37,10 @@ use crate::leases::LeaseTerm;
 use crate::session::{FailedOp, PendingOp, QueuePosition, Session};
 use dfs_proto::InodeNo;
 use dfs_proto::limits::DIR_PAGE_MAX;
-use dfs_proto::v1::{self, Attr, Cred, ErrorCode, Timestamp, answer, mutation, query};
+use dfs_proto::posix::permissions::Permissions;
+use dfs_proto::v1::{self, Attr, Cred, ErrorCode, Timestamp, WaitCause, answer, mutation, query};
 use parking_lot::{Mutex, MutexGuard};
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -48,9 +54,17 @@ const LIST_AGAIN: Duration = Duration::from_secs(1);
 /// invalidates its cached listing.
 const LISTED_MAX: u32 = 8;
 const FEW_NAMES: u64 = 4 * DIR_PAGE_MAX as u64;
-/// After this many setattr calls, never [`LIST_AGAIN`] apart, the client expects the program to continue with
+/// After this many setattr or link calls, never [`LIST_AGAIN`] apart, the client expects the program to continue with
 /// sibling inodes.
 const SET_MANY: u32 = 8;
+
+/// The result of an asynchronous operation, or why the program must wait for the master.
+pub(super) type OrWait<T> = Result<T, WaitCause>;
+
+/// Goes on only if a condition holds.
+fn require(holds: bool, cause: WaitCause) -> OrWait<()> {
+    if holds { Ok(()) } else { Err(cause) }
+}
 
 #[derive(Default)]
 struct AsyncState {
@@ -67,7 +81,7 @@ struct AsyncState {
     contended: ContendedDirs,
     /// Operations on entries whose write lease was missing.
     entry_misses: Streak,
-    /// The directory and the result of the last lookup at the master.
+    /// The directory and the result of the last lookup at the master, or of the last hint.
     last_lookup: Option<(InodeNo, InodeNo)>,
 }
 
@@ -123,6 +137,11 @@ impl AsyncMeta {
 }
 
 impl Order<'_> {
+    /// The directory in which an inode was found just now.
+    fn last_home(&self, ino: InodeNo) -> Option<InodeNo> {
+        self.0.last_lookup.filter(|(_, found)| *found == ino).map(|(dir, _)| dir)
+    }
+
     /// Whether listing a directory of this size is worthwhile. It is not if its listing was invalidated
     /// repeatedly just before.
     fn should_list(&mut self, dir: InodeNo, names: u64, now: Duration) -> bool {
@@ -133,7 +152,7 @@ impl Order<'_> {
         times < most
     }
 
-    /// Counts a setattr that is about to go to the master. Returns whether there were many recently.
+    /// Counts a setattr or link that is about to go to the master. Returns whether there were many recently.
     fn count_setattr(&mut self, now: Duration) -> bool {
         let before = self
             .0
@@ -195,7 +214,7 @@ impl Client {
 impl ClientState {
     /// Caches all names of a write-leased directory, so that the client knows without a query which names are
     /// free. False: they were already cached, there are too many, or this client changed them meanwhile.
-    pub(super) async fn learn_names(&self, dir: InodeNo) -> bool {
+    pub(super) async fn learn_names(&self, cred: &Cred, dir: InodeNo) -> bool {
         let leases = self.session.leases();
         if !leases.may_write(dir) || self.cache.unknown_after(dir).is_none() {
             return false;
@@ -223,7 +242,7 @@ impl ClientState {
                 ..Default::default()
             };
 
-            let response = self.session.ask(&own_cred(), query::Op::ReadDir(query)).await;
+            let response = self.session.ask(&self.lister(cred), query::Op::ReadDir(query)).await;
             let Ok(answer::Body::DirPage(page)) = response.result else { return false };
             self.cache.put_page(&ticket.at(response.seen), dir, cookie, &page);
         }
@@ -234,6 +253,10 @@ impl ClientState {
     /// An asynchronous operation failed after it was acknowledged: invalidates everything that it touched.
     pub(super) async fn undo(&self, failed_op: &FailedOp) {
         let FailedOp { change, made, touched, error } = failed_op;
+        if let mutation::Op::Tree(keep) = change {
+            return self.version_not_kept(InodeNo(keep.ino), error);
+        }
+
         tracing::error!(?change, %error, "asynchronous metadata operation failed after it was acknowledged");
         for entry in change.describe().names() {
             self.cache.forget_name(entry.parent, entry.name);
@@ -262,6 +285,7 @@ impl ClientState {
 
         for ino in touched.iter().copied() {
             self.xattrs.forget(ino);
+            self.cache.forget_acls(ino);
             self.cache.disown_attr(ino);
             self.files.linked(ino);
             if let Some(kernel) = self.kernel.get() {
@@ -272,7 +296,7 @@ impl ClientState {
 
     /// Submits an operation that the client is about to acknowledge. `before`: the inode that it changes,
     /// whose version then rises by one. `after_bytes`: it waits until that inode's data is committed, and the
-    /// caller must call [`ClientState::follow`]. None: the program must wait for the master.
+    /// caller must call [`ClientState::follow`].
     fn submit_async(
         &self,
         order: &Order<'_>,
@@ -281,9 +305,9 @@ impl ClientState {
         made: v1::Behind,
         before: &Attr,
         after_bytes: bool,
-    ) -> Option<QueuePosition> {
+    ) -> OrWait<QueuePosition> {
         let ino = InodeNo(before.ino);
-        self.journal_before_change(order, ino, after_bytes).ok()?;
+        self.journal_before_change(order, ino, after_bytes).or(Err(WaitCause::Mount))?;
 
         let pending_op = PendingOp {
             session: crate::Master::session(&*self.session),
@@ -299,7 +323,7 @@ impl ClientState {
         let previous_rights = matches!(change, mutation::Op::SetAttr(_)).then_some(rights);
         let place = self.session.submit_async(cred, change, made, pending_op, previous_rights)?;
         self.async_meta.acknowledged.fetch_add(1, Ordering::Relaxed);
-        Some(place)
+        Ok(place)
     }
 
     /// Has the operation sent once the inode's written data is committed. The cache already reflects the
@@ -310,61 +334,82 @@ impl ClientState {
         }
     }
 
-    /// Whether this user's operations may be asynchronous at all.
-    fn allows_async(&self, cred: &Cred) -> bool {
-        !self.config.sync_names && !self.is_squashed(cred) && !self.session.masters_are_low_on_space()
+    /// Whether operations may be asynchronous at all.
+    fn allows_async(&self) -> bool {
+        !self.config.sync_names && !self.session.masters_are_low_on_space()
     }
 
-    /// Whether root squashing or a user identity changes this credential at the master.
-    pub(super) fn is_squashed(&self, cred: &Cred) -> bool {
-        if let Some(user) = self.session.user() {
-            let covers = |one: &Cred, other: &Cred| other.groups.iter().all(|group| one.in_group(*group));
-            return (cred.uid, cred.gid) != (user.uid, user.gid)
-                || !covers(user, cred)
-                || !covers(cred, user);
-        }
-        (cred.is_root() || cred.in_group(0)) && self.session.squashes_root()
+    /// Begins an asynchronous operation. Returns the credentials that the master checks it with.
+    fn begin_async<'c>(&'c self, cred: &'c Cred) -> OrWait<(Order<'c>, Cow<'c, Cred>)> {
+        require(!self.config.sync_names, WaitCause::Mount)?;
+        require(self.allows_async(), WaitCause::Health)?;
+        Ok((self.async_meta.order(), self.effective(cred)))
     }
 
     /// The cached attributes of a write-leased inode.
-    pub(super) fn write_leased_attr(&self, ino: InodeNo) -> Option<Attr> {
-        let (attr, _) = self.cache.attr(ino)?;
-        if self.session.leases().may_write(ino) { Some(attr) } else { None }
+    pub(super) fn write_leased_attr(&self, ino: InodeNo) -> OrWait<Attr> {
+        let cached = self.cache.attr(ino);
+        require(self.session.leases().may_write(ino), WaitCause::Lease)?;
+        cached.map(|(attr, _)| attr).ok_or(WaitCause::NotCached)
     }
 
-    /// The attributes of a write-leased directory whose entries `cred` may certainly change.
-    fn changeable_dir(&self, cred: &Cred, dir: InodeNo) -> Option<Attr> {
-        let attr = self.write_leased_attr(dir)?;
-        (attr.surely_lets_change_names(cred) && !self.may_inherit_policy(&attr)).then_some(attr)
+    /// What a name in a write-leased directory refers to.
+    fn target_of(&self, dir: InodeNo, name: &[u8]) -> OrWait<Option<InodeNo>> {
+        self.cache.name(dir, name).map(|(ino, _)| ino).ok_or(WaitCause::NotCached)
+    }
+
+    /// A write-leased directory whose entries `cred` may certainly change, as far as its sticky bit allows.
+    fn changeable_dir(&self, cred: &Cred, ino: InodeNo) -> OrWait<Permissions> {
+        let dir = self.cache.with_acls(self.write_leased_attr(ino)?);
+        if !dir.lets_change_names(cred) {
+            return Err(if dir.lacks_acls() { WaitCause::NotCached } else { WaitCause::Permission });
+        }
+
+        self.check_path(&dir.attr, || None)?;
+        require(!self.may_inherit_policy(&dir.attr), WaitCause::Policy)?;
+        Ok(dir)
+    }
+
+    /// As [`ClientState::check_path`], for an inode that an operation names by its number.
+    pub(super) fn check_reachable(&self, order: &Order<'_>, attr: &Attr) -> OrWait<()> {
+        let ino = InodeNo(attr.ino);
+        self.check_path(attr, || {
+            let first_name = self.files.state(ino).and_then(|file| file.first_name());
+            let by_name = || {
+                self.cache.recent_name(ino, first_name).filter(|(dir, name)| {
+                    self.cache.name(*dir, name).is_some_and(|(named, _)| named == Some(ino))
+                })
+            };
+            let leased_in = order.0.idle_leases.home(ino).filter(|dir| self.session.leases().may_write(*dir));
+            leased_in.or_else(|| order.last_home(ino)).or_else(|| by_name().map(|(dir, _)| dir))
+        })
     }
 
     /// The attributes of a write-leased, cached inode that has no uncommitted data.
-    fn clean_leased_attr(&self, ino: InodeNo) -> Option<Attr> {
-        self.operand(ino).filter(|named| !named.has_data).map(|named| named.attr)
+    fn clean_leased_attr(&self, ino: InodeNo) -> OrWait<Attr> {
+        let named = self.operand(ino)?;
+        require(!named.has_data, WaitCause::Data)?;
+        Ok(named.attr)
     }
 
     /// A write-leased, cached inode whose data is either all committed, or all uncommitted and certain to be
     /// committed soon.
-    fn operand(&self, ino: InodeNo) -> Option<Operand> {
+    fn operand(&self, ino: InodeNo) -> OrWait<Operand> {
         // Check this first: the cached attributes already cover any data that has left the buffer.
         let has_data = self.data.dirty(ino).is_some();
         let attr = self.write_leased_attr(ino)?;
+        require(attr.flags == 0, WaitCause::Permission)?;
+        require(attr.nlink > 0, WaitCause::Operation)?;
+
         // Data may be followed only while its daemons have ample space. So a removal does not queue behind
         // data that waits for the space that it frees.
-        let certain = (!has_data || attr.size == 0) && self.data.may_be_followed(ino);
-        (attr.flags == 0 && attr.nlink > 0 && certain).then_some(Operand { attr, has_data })
+        require((!has_data || attr.size == 0) && self.data.may_be_followed(ino), WaitCause::Data)?;
+        Ok(Operand { attr, has_data })
     }
 
     /// The master's current time, but no earlier than the ctime of any of these inodes.
     fn time_after(&self, attrs: &[&Attr]) -> Timestamp {
         let now = crate::Master::now(&*self.session);
         attrs.iter().filter_map(|attr| attr.ctime).chain([now]).max_by_key(Timestamp::key).unwrap_or(now)
-    }
-
-    /// Whether an operation on a name could be asynchronous if the name's inode were write-leased.
-    pub(super) fn lacks_entry(&self, dir: InodeNo, name: &[u8]) -> bool {
-        let leases = self.session.leases();
-        let known = self.cache.name(dir, name);
-        leases.may_write(dir) && known.is_none_or(|(ino, _)| ino.is_some_and(|ino| !leases.may_write(ino)))
     }
 }

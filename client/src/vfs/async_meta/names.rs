@@ -1,31 +1,35 @@
 //! Asynchronous changes of names: create, remove, rename and link.
 
-use super::Operand;
+use super::{Operand, OrWait, require};
 use crate::vfs::ClientState;
 use crate::vfs::ops::namespace::is_dir;
 use dfs_proto::InodeNo;
 use dfs_proto::limits::LINK_MAX;
-use dfs_proto::v1::{self, Attr, Cred, Kind, mutation};
+use dfs_proto::posix::acl::Acls;
+use dfs_proto::posix::attr::STICKY;
+use dfs_proto::v1::{self, Attr, Cred, Kind, WaitCause, mutation};
 
 impl ClientState {
-    /// Creates an inode in a directory asynchronously. None: only the master can decide the outcome.
-    pub(in crate::vfs) fn create_async(&self, cred: &Cred, create: &v1::Create) -> Option<Attr> {
-        if create.anonymous
-            || !self.allows_async(cred)
-            || !may_create(cred, create)
-            || !is_plain(&create.name)
-        {
-            return None;
-        }
+    /// Creates an inode in a directory asynchronously.
+    pub(in crate::vfs) fn create_async(&self, cred: &Cred, create: &v1::Create) -> OrWait<Attr> {
+        let (mut order, cred) = self.begin_async(cred)?;
+        let cred = &*cred;
+        require(
+            !create.anonymous && may_create(cred, create) && is_plain(&create.name),
+            WaitCause::Operation,
+        )?;
 
-        let mut order = self.async_meta.order();
         let parent = InodeNo(create.parent);
-        let mut dir = self.changeable_dir(cred, parent)?;
-        if self.cache.name(parent, &create.name)?.0.is_some() {
-            return None;
-        }
+        let permissions = self.changeable_dir(cred, parent)?;
+        let default_acl = permissions.default_acl();
+        let mut dir = permissions.attr;
+        require(default_acl.is_some() == dir.has_default_acl, WaitCause::NotCached)?;
+        require(self.target_of(parent, &create.name)?.is_none(), WaitCause::Operation)?;
 
-        let nesting = if create.kind() == Kind::Dir { self.session.leases().nesting_in(parent)? } else { 0 };
+        let nesting = match create.kind() {
+            Kind::Dir => self.session.leases().nesting_in(parent).ok_or(WaitCause::Operation)?,
+            _ => 0,
+        };
         let session = crate::Master::session(&*self.session);
         let (ino, more) = order.0.numbers.next(session);
         if let Some(buckets) = more {
@@ -33,10 +37,12 @@ impl ClientState {
         }
 
         let now = self.time_after(&[&dir]);
-        let attr = dir.newborn(cred, create, ino?, now);
-        if !self.may_charge(&attr, create.target.len() as u64) {
-            return None;
-        }
+        let mut attr = dir.newborn(cred, create, ino.ok_or(WaitCause::Order)?, now);
+        let acls = match default_acl {
+            Some(default) => dir.bequeath_acl(default, cred, create, &mut attr),
+            None => Acls::default(),
+        };
+        require(self.may_charge(&attr, (create.target.len() + acls.bytes()) as u64), WaitCause::Quota)?;
 
         let made = v1::Behind { made: Some(now), ino: attr.ino, replaced: 0, needs: 0 };
         self.submit_async(&order, cred, mutation::Op::Create(create.clone()), made, &dir, false)?;
@@ -46,6 +52,9 @@ impl ClientState {
         dir.gains_entry(is_dir(&attr), now);
         self.cache.apply_local(&dir);
         self.cache.apply_local(&attr);
+        if attr.has_acl || attr.has_default_acl {
+            self.cache.apply_local_acls(ino, acls);
+        }
         self.cache.apply_local_names(parent, dir.version, None, Some((&create.name, &attr)));
         if is_dir(&attr) {
             self.cache.apply_local_mkdir(&attr);
@@ -55,10 +64,10 @@ impl ClientState {
         if !create.open {
             order.0.idle_leases.add(parent, ino, |ino| self.session.leases().may_write(ino));
         }
-        Some(attr)
+        Ok(attr)
     }
 
-    /// Removes a name asynchronously. None: only the master can decide the outcome.
+    /// Removes a name asynchronously.
     pub(in crate::vfs) fn remove_async(
         &self,
         cred: &Cred,
@@ -66,19 +75,18 @@ impl ClientState {
         name: &[u8],
         directory: bool,
         removal: Option<v1::Removal>,
-    ) -> Option<()> {
-        if !self.allows_async(cred) || !is_plain(name) {
-            return None;
-        }
+    ) -> OrWait<()> {
+        let (mut order, cred) = self.begin_async(cred)?;
+        let cred = &*cred;
+        require(is_plain(name), WaitCause::Operation)?;
 
-        let mut order = self.async_meta.order();
-        let mut dir = self.changeable_dir(cred, parent)?;
-        let Operand { attr: victim, has_data } = self.loses_name(self.cache.name(parent, name)?.0?)?;
+        let mut dir = self.changeable_dir(cred, parent)?.attr;
+        let named = self.target_of(parent, name)?.ok_or(WaitCause::Operation)?;
+        let Operand { attr: victim, has_data } = self.loses_name(named)?;
+        self.check_sticky(cred, &dir, victim)?;
         let may_be_refused =
             is_dir(&victim) != directory || (directory && victim.size > 0) || victim.has_snapshots;
-        if may_be_refused {
-            return None;
-        }
+        require(!may_be_refused, WaitCause::Operation)?;
 
         let now = self.time_after(&[&dir, &victim]);
         let change = v1::Unlink {
@@ -98,39 +106,40 @@ impl ClientState {
             order.0.idle_leases.take(InodeNo(victim.ino));
         }
         self.note_handover(parent, &victim);
-        self.apply_local_unlink(&victim, has_data, now);
+        self.apply_local_unlink(&victim, has_data.then_some(place), now);
         self.follow(&victim, has_data, place);
-        Some(())
+        Ok(())
     }
 
-    /// Renames an inode asynchronously, ordered after its written data. None: only the master can decide the
-    /// outcome.
+    /// Renames an inode asynchronously, ordered after its written data.
     pub(in crate::vfs) fn rename_async(
         &self,
         cred: &Cred,
         (parent, name): (InodeNo, &[u8]),
         (new_parent, new_name): (InodeNo, &[u8]),
         no_replace: bool,
-    ) -> Option<()> {
-        if !self.allows_async(cred) || !is_plain(name) || !is_plain(new_name) {
-            return None;
-        }
+    ) -> OrWait<()> {
+        let (mut order, cred) = self.begin_async(cred)?;
+        let cred = &*cred;
+        require(is_plain(name) && is_plain(new_name), WaitCause::Operation)?;
 
-        let mut order = self.async_meta.order();
-        let mut from = self.changeable_dir(cred, parent)?;
-        let mut to = self.changeable_dir(cred, new_parent)?;
-        let Operand { attr: moved, has_data } = self.operand(self.cache.name(parent, name)?.0?)?;
-        let target = self.cache.name(new_parent, new_name)?.0;
-        let replaced = match target {
-            Some(_) if no_replace => return None,
-            Some(ino) => Some(self.loses_name(ino).filter(|replaced| !replaced.has_data)?.attr),
-            None => None,
-        };
+        let mut from = self.changeable_dir(cred, parent)?.attr;
+        let mut to = if parent == new_parent { from } else { self.changeable_dir(cred, new_parent)?.attr };
+        let named = self.target_of(parent, name)?.ok_or(WaitCause::Operation)?;
+        let Operand { attr: moved, has_data } = self.operand(named)?;
+        self.check_sticky(cred, &from, moved)?;
 
-        if has_data && target.is_some_and(|ino| self.data.dirty(ino).is_some()) {
+        let mut replaced = None;
+        if let Some(target) = self.target_of(new_parent, new_name)? {
+            require(!no_replace, WaitCause::Operation)?;
+            let victim = self.loses_name(target)?;
+            self.check_sticky(cred, &to, victim.attr)?;
+
             // The target's buffered data would be dropped before the data that replaces it is certain to be
             // committed.
-            return None;
+            let drops_data = has_data && self.data.dirty(target).is_some();
+            require(!victim.has_data && !drops_data, WaitCause::Data)?;
+            replaced = Some(victim.attr);
         }
 
         // Checking that a directory does not move below itself needs all its new ancestors.
@@ -144,12 +153,10 @@ impl ClientState {
         // only the rename that publishes a new file may return early.
         let publishes =
             self.session.leases().is_unpublished(InodeNo(moved.ino)) && (parent == new_parent || has_data);
-        let needs_master = !publishes || moves_dir || has_special_target || adopts;
-        let needs_quota_check = || parent != new_parent && !self.may_move(moved);
         let dir_replaces_file = replaced.is_some() && is_dir(&moved);
-        if needs_master || needs_quota_check() || dir_replaces_file {
-            return None;
-        }
+        require(publishes && !moves_dir && !has_special_target && !dir_replaces_file, WaitCause::Operation)?;
+        require(!adopts, WaitCause::Policy)?;
+        require(parent == new_parent || self.may_move(moved), WaitCause::Quota)?;
 
         let now = self.time_after(&[&from, &to, &moved, replaced.as_ref().unwrap_or(&moved)]);
         let change = v1::Rename {
@@ -198,35 +205,33 @@ impl ClientState {
         }
 
         let level = self.session.level();
-        self.cache.apply_local_after_data(&moved, has_data, |attr| attr.renamed(now, level));
+        self.cache.apply_local_after_data(&moved, has_data.then_some(place), |attr| attr.renamed(now, level));
         if let Some(replaced) = replaced {
-            self.apply_local_unlink(&replaced, false, now);
+            self.apply_local_unlink(&replaced, None, now);
         }
         self.follow(&moved, has_data, place);
-        Some(())
+        Ok(())
     }
 
-    /// Adds a hard link asynchronously, ordered after the file's written data. None: only the master can
-    /// decide the outcome.
+    /// Adds a hard link asynchronously, ordered after the file's written data.
     pub(in crate::vfs) fn link_async(
         &self,
         cred: &Cred,
         ino: InodeNo,
         parent: InodeNo,
         name: &[u8],
-    ) -> Option<Attr> {
-        if !self.allows_async(cred) || !is_plain(name) {
-            return None;
-        }
+    ) -> OrWait<Attr> {
+        let (order, cred) = self.begin_async(cred)?;
+        let cred = &*cred;
+        require(is_plain(name), WaitCause::Operation)?;
 
-        let order = self.async_meta.order();
-        let mut dir = self.changeable_dir(cred, parent)?;
+        let mut dir = self.changeable_dir(cred, parent)?.attr;
         let Operand { attr, has_data } = self.operand(ino)?;
-        let name_exists = self.cache.name(parent, name)?.0.is_some();
-        let is_linkable = !is_dir(&attr) && attr.nlink < LINK_MAX && cred.owns_or_capable(&attr);
-        if name_exists || !is_linkable || !attr.has_protection_of(&dir) || !self.may_move(attr) {
-            return None;
-        }
+        require(self.target_of(parent, name)?.is_none() && attr.nlink < LINK_MAX, WaitCause::Operation)?;
+        require(self.always(attr, |file| file.lets_link(cred)), WaitCause::Permission)?;
+        self.check_reachable(&order, &attr)?;
+        require(attr.has_protection_of(&dir), WaitCause::Policy)?;
+        require(self.may_move(attr), WaitCause::Quota)?;
 
         let now = self.time_after(&[&dir, &attr]);
         let new_name = bytes::Bytes::copy_from_slice(name);
@@ -242,9 +247,16 @@ impl ClientState {
         self.cache.apply_local(&dir);
         self.cache.apply_local_names(parent, dir.version, None, Some((&new_name, &attr)));
 
-        let linked = self.cache.apply_local_after_data(&attr, has_data, gains_name);
+        let linked = self.cache.apply_local_after_data(&attr, has_data.then_some(place), gains_name);
         self.follow(&attr, has_data, place);
-        Some(linked)
+        Ok(linked)
+    }
+
+    /// Checks that a directory's sticky bit lets `cred` take an inode's name.
+    fn check_sticky(&self, cred: &Cred, dir: &Attr, victim: Attr) -> OrWait<()> {
+        let may_remove =
+            dir.mode & STICKY == 0 || self.always(victim, |file| !dir.is_sticky_for(cred, &file.attr));
+        require(may_remove, WaitCause::Permission)
     }
 
     /// Counts a file that is about to get a name in another directory. False: the master must check its
@@ -256,10 +268,10 @@ impl ClientState {
 
     /// An inode that may lose a name. If that is its last name and the file is not open here, the operation
     /// need not follow its data. The data is stored only for other clients that have the file open, if any.
-    fn loses_name(&self, ino: InodeNo) -> Option<Operand> {
+    fn loses_name(&self, ino: InodeNo) -> OrWait<Operand> {
         let attr = self.write_leased_attr(ino)?;
         let is_last_use = attr.flags == 0 && attr.nlink == 1 && !self.files.is_open(ino);
-        if is_last_use { Some(Operand { attr, has_data: false }) } else { self.operand(ino) }
+        if is_last_use { Ok(Operand { attr, has_data: false }) } else { self.operand(ino) }
     }
 }
 

@@ -57,12 +57,13 @@ impl ClientState {
     /// Opens a write-leased file for O_TRUNC without a round trip, and returns its attributes. None: ask the
     /// master.
     pub(in crate::vfs) fn open_to_overwrite(&self, cred: &Cred, open: v1::Open) -> Option<Attr> {
-        let _order = self.async_meta.order();
-        let attr =
-            self.clean_leased_attr(InodeNo(open.ino)).filter(|attr| attr.surely_lets_overwrite(cred))?;
-        // For a user identity the master also checks the file's path, which pending operations may change.
-        let may_be_async = !open.exec && self.session.user().is_none() && self.allows_async(cred);
-        (may_be_async && self.session.open_async(cred, open)).then_some(attr)
+        let (order, cred) = self.begin_async(cred).ok()?;
+        let attr = self.clean_leased_attr(InodeNo(open.ino)).ok()?;
+        let file = self.cache.with_acls(attr);
+        let is_allowed = file.lets_write(&cred) && (!open.read || file.lets_read(&cred)) && !open.exec;
+
+        self.check_reachable(&order, &attr).ok()?;
+        (is_allowed && self.session.open_async(&cred, open)).then_some(attr)
     }
 
     /// Resizes a file that the caller may write, if possible without waiting for the Raft log. None: only the
@@ -73,7 +74,7 @@ impl ClientState {
         ino: InodeNo,
         change: &mutation::Op,
     ) -> FsResult<Option<Attr>> {
-        let is_candidate = self.allows_async(cred)
+        let is_candidate = self.allows_async()
             && self.files.is_written(ino)
 // A wait for the lease could deadlock: the kernel writes no mapped pages back while it truncates.
 && self.session.leases().may_write(ino)
@@ -122,7 +123,8 @@ impl ClientState {
             v1::Behind { made: Some(now), ..v1::Behind::default() },
             &attr,
             false,
-        )?;
+        )
+        .ok()?;
 
         // The block count includes the estimate for buffered writes until their commit replaces it.
         attr.size = size;

@@ -23,25 +23,30 @@ impl Client {
         self.inner.lease_contended_dir(cred, parent).await;
 
         // The client fills its cache on its own behalf, so the masters decide for a caller who may be refused.
-        let lets_search = |dir: Attr| dir.surely_lets_search(&self.taken_for(cred));
-        let may_search = || self.inner.cache.last_attr(parent).is_some_and(lets_search);
+        let inner = &self.inner;
+        let user = inner.effective(cred);
+        let lets_search = |dir: Attr| inner.cache.with_acls(dir).lets_search(&user);
+        let may_search = || inner.cache.last_attr(parent).is_some_and(lets_search);
         let mut cached = self.cached_lookup(parent, name);
         if cached.is_none() && may_search() {
-            Box::pin(self.inner.prepare_lookup(parent, name)).await?;
+            Box::pin(inner.prepare_lookup(parent, name)).await?;
+            if self.cached_lookup(parent, name).is_none() {
+                Box::pin(inner.fetch_for_scan(cred, parent)).await;
+            }
             cached = self.cached_lookup(parent, name).filter(|_| may_search());
+        }
+
+        // A user may lack the permission to learn that a name is absent.
+        let may_learn =
+            || user.is_root() || inner.cached_permissions(parent).is_some_and(|dir| dir.lets_search(&user));
+        if cached.is_none() && may_learn() && inner.learn_names(cred, parent).await {
+            cached = self.cached_lookup(parent, name).filter(|_| may_learn());
         }
 
         match cached {
             Some(Ok((attr, _))) => Ok(attr),
-            // Other users may lack the permission to learn that the name is absent.
-            Some(Err(error)) if self.may_search_everywhere(cred) => Err(error),
-            None if self.may_search_everywhere(cred) && self.inner.learn_names(parent).await => {
-                match self.cached_lookup(parent, name) {
-                    Some(known) => known.map(|(attr, _)| attr),
-                    None => self.inner.lookup_at_master(cred, parent, name).await,
-                }
-            }
-            _ => self.inner.lookup_at_master(cred, parent, name).await,
+            Some(Err(error)) if may_learn() => Err(error),
+            _ => inner.lookup_at_master(cred, parent, name).await.inspect(|_| inner.count_lookup(parent)),
         }
     }
 
@@ -67,24 +72,6 @@ impl Client {
             cache.put_permissions(attr, edition);
         }
         Ok(attr)
-    }
-
-    fn may_search_everywhere(&self, cred: &Cred) -> bool {
-        cred.uid == 0 && !self.inner.session.squashes_root()
-    }
-
-    /// The credential that the masters use for a caller. It differs from `cred` under root squashing and for
-    /// a user identity.
-    #[must_use]
-    pub fn taken_for(&self, cred: &Cred) -> Cred {
-        self.inner.taken_for(cred)
-    }
-
-    /// Whether credentials may carry capabilities ([`Cred::with_capabilities`]): the cluster does not
-    /// squash this client's root.
-    #[must_use]
-    pub fn accepts_capabilities(&self) -> bool {
-        !self.inner.session.squashes_root()
     }
 
     /// What [`Client::getattr`] returns if it need not wait or settle anything first, and how long that stays
@@ -257,20 +244,22 @@ impl Client {
         }
 
         self.inner.session.before_change(&[], change.size.is_some()).await?;
-        let mut async_result = self.inner.set_async(cred, &reduced);
+        let mut result = self.inner.set_async(cred, &reduced);
         let may_be_async = || AttrSet::of(&change, self.inner.master.now()).is_some();
-        if async_result.is_none() && may_be_async() && self.inner.lease_siblings(cred, ino).await {
-            async_result = self.inner.set_async(cred, &change);
+        if result.is_err() && may_be_async() && self.inner.lease_siblings(cred, ino).await {
+            result = self.inner.set_async(cred, &change);
         }
-        if let Some(attr) = async_result {
-            return Ok(self.inner.overlaid(attr));
-        }
+        let cause = match result {
+            Ok(attr) => return Ok(self.inner.overlaid(attr)),
+            Err(cause) => cause,
+        };
         if change.by_handle
             && let Some(attr) = self.inner.resize(cred, ino, &mutation::Op::SetAttr(change)).await?
         {
             return Ok(attr);
         }
 
+        let _waiting = self.inner.session.waiting(cause);
         // A commit that came later would bring back the old size, or the time of the write.
         self.inner.flush_if_dirty(ino).await?;
         if change.atime.is_some() || change.atime_now {
@@ -321,21 +310,14 @@ impl Client {
         let ticket = self.inner.cache.ticket();
         let query = query::Op::Access(v1::Access { ino: ino.get(), mask });
         let response = self.inner.session.ask(cred, query).await;
+        let ticket = self.inner.accept(ticket, &response);
         let attr = response.result.and_then(entry)?;
-        self.inner.cache.put_attr(&ticket.at(response.seen), &attr);
+        self.inner.cache.put_attr(&ticket, &attr);
         Ok(())
     }
 }
 
 impl ClientState {
-    pub fn taken_for(&self, cred: &Cred) -> Cred {
-        match self.session.user() {
-            Some(user) => user.clone(),
-            None if self.session.squashes_root() => cred.clone().squashed(),
-            None => cred.clone(),
-        }
-    }
-
     /// Reduces a truncate of an open file to its current size to an update of its times. `rsync --inplace`
     /// truncates every file after the last byte that it wrote. None: the size differs or is uncertain, or
     /// there are privileges to clear or preallocated blocks to release.
@@ -348,40 +330,6 @@ impl ClientState {
         let keeps = attr.size == size && attr.mode & PRIVILEGED == 0 && known.blocks <= size.div_ceil(512);
         let mtime_now = change.mtime.is_none();
         keeps.then_some(v1::SetAttr { size: None, by_handle: false, mtime_now, ..*change })
-    }
-
-    /// Buffers an attribute change of a file with uncommitted data, to be committed with that data, if the
-    /// master will certainly accept it. Returns the resulting attributes.
-    pub(in crate::vfs) fn set_with_data(&self, cred: &Cred, change: &v1::SetAttr) -> Option<Attr> {
-        let ino = InodeNo(change.ino);
-        let set = AttrSet::of(change, self.master.now())?;
-        if self.is_squashed(cred) {
-            return None;
-        }
-
-        // A delegated open either precedes this or sees the new rights.
-        let order = set.changes_rights().then(|| self.async_meta.order());
-        if set.changes_rights() && self.session.has_unregistered_open(ino) {
-            return None;
-        }
-
-        let (known, _) = self.cache.attr(ino)?;
-        let shown = self.overlaid(known);
-        if !set.is_certain(cred, &shown) || !self.may_give_away(&shown, change) {
-            return None;
-        }
-
-        self.session
-            .leases()
-            .writing(ino, None, || self.data.set_attrs(ino, cred, set))
-            .filter(|retained| *retained)?;
-        drop(order);
-        self.journal_attrs(ino).ok()?;
-
-        if set.atime.is_some() {
-            self.atimes.forget(ino);
-        }
-        Some(self.overlaid(known))
     }
 
     /// Attributes as this client's programs see them, including uncommitted changes.
@@ -454,11 +402,11 @@ impl ClientState {
         let ticket = self.cache.ticket();
         let query = v1::Lookup { parent: parent.get(), name: bytes::Bytes::copy_from_slice(name) };
         let layout_ticket = self.data.asking();
-        let layout = self.open_intent.is_likely() && !self.is_squashed(cred);
+        let layout = self.open_intent.is_likely();
         let more = v1::Compound { layout, ..v1::Compound::default() };
         let response = self.session.ask_with(cred, query::Op::Lookup(query), more).await;
 
-        let ticket = ticket.at(response.seen);
+        let ticket = self.accept(ticket, &response);
         let found = response.result.and_then(|body| match body {
             v1::answer::Body::Layout(layout) => attr_of(layout.attr).inspect(|attr| {
                 self.open_intent.got_layout();
@@ -497,17 +445,6 @@ impl ClientState {
         let is_leased = seen.is_some_and(|seen| leases.term_at(ino, seen).is_some());
         if is_leased && leases.kind(ino) == Some(Kind::Read) && !leases.predates_resize(ino, attr.version) {
             self.data.learn_layout(ino, layout, ticket);
-        }
-    }
-
-    /// Caches the attributes of a write-leased directory, which asynchronous operations in it need.
-    pub async fn cache_dir_attr(&self, dir: InodeNo) {
-        if !self.config.sync_names
-            && self.session.leases().may_write(dir)
-            && self.cache.attr(dir).is_none()
-            && let Err(error) = self.fetch_attr(dir).await
-        {
-            tracing::debug!(%dir, %error, "a directory's attributes are not cached");
         }
     }
 

@@ -2,6 +2,7 @@
 
 use crate::cache::Edition;
 use crate::vfs::{Client, ClientState, unexpected};
+use dfs_proto::posix::dir_cookie;
 use dfs_proto::v1::{self, Cred, answer, query};
 use dfs_proto::{FsResult, InodeNo, limits};
 use std::sync::Arc;
@@ -72,7 +73,7 @@ impl Client {
         }
 
         // A listing that this client fetches on its own behalf must not reach a caller who may not list.
-        let may_list = || inner.cache.last_attr(ino).is_some_and(|dir| dir.surely_lets_list(cred));
+        let may_list = || inner.cache.last_attr(ino).is_some_and(|dir| inner.lets_list(cred, dir));
         let is_prepared = may_list();
         if is_prepared {
             Box::pin(inner.prepare_page(ino, cookie, max, plus)).await?;
@@ -80,19 +81,20 @@ impl Client {
 
         // Read the edition before the page is validated, so that the page is of this edition or a later one.
         let edition = inner.cache.edition(ino);
-        // The permission to list the directory was checked when it was opened.
+        // The kernel has checked the permission when the directory was opened, but it knows of no squashing.
+        let is_checked = !is_prepared && !inner.session.squashes_root();
         let (page, edition) =
-            match self.known_page(ino, cookie, max, plus).filter(|_| !is_prepared || may_list()) {
+            match self.known_page(ino, cookie, max, plus).filter(|_| is_checked || may_list()) {
                 Some(page) => (page, edition),
+                None if inner.session.hash_key().is_none() && dir_cookie::is_local(cookie) => {
+                    (Box::pin(inner.continue_local_listing(cred, ino, cookie, max, plus)).await?, None)
+                }
                 None => inner.fetch_page(cred, ino, cookie, max, plus).await?,
             };
 
         if cookie == 0 {
             inner.directory_accessed(ino);
-            if plus
-                && !inner.session.squashes_root()
-                && let Some((attr, _)) = inner.cache.attr(ino)
-            {
+            if plus && let Some((attr, _)) = inner.cache.attr(ino) {
                 inner.prefetch_subdirectories(cred, &attr, &page, max);
             }
         }
@@ -110,6 +112,10 @@ impl Client {
     /// would return, without waiting. The caller must have opened the directory, and so may list it.
     #[must_use]
     pub fn names_listed(&self, dir: InodeNo, max: u32) -> Option<(v1::DirPage, Option<Edition>)> {
+        if self.inner.session.squashes_root() {
+            return None;
+        }
+
         let edition = self.inner.cache.edition(dir);
         let page = self.known_page(dir, 0, max, false)?;
         self.inner.directory_accessed(dir);
@@ -118,10 +124,6 @@ impl Client {
 
     /// A cached page, if everything in it is still valid.
     fn known_page(&self, dir: InodeNo, cookie: u64, max: u32, plus: bool) -> Option<v1::DirPage> {
-        if self.inner.session.squashes_root() {
-            return None;
-        }
-
         let mut page = self.inner.cache.page(dir, cookie, max as usize)?;
         if plus {
             let leases = self.inner.session.leases();
@@ -140,6 +142,42 @@ impl Client {
 }
 
 impl ClientState {
+    /// Whether the master would certainly let a caller list a directory.
+    fn lets_list(&self, cred: &Cred, dir: v1::Attr) -> bool {
+        self.cache.with_acls(dir).lets_list(&self.effective(cred)) && self.check_path(&dir, || None).is_ok()
+    }
+
+    /// Continues a listing that began in the cache of a client without the cluster's key, when the cache no
+    /// longer has it. The directory was one page long then.
+    async fn continue_local_listing(
+        &self,
+        cred: &Cred,
+        dir: InodeNo,
+        after: u64,
+        max: u32,
+        plus: bool,
+    ) -> FsResult<v1::DirPage> {
+        let mut rest = v1::DirPage { entries: Vec::new(), end: true };
+        let mut next = Some(0);
+        while let Some(cookie) = next {
+            let (page, _) = self.fetch_page(cred, dir, cookie, limits::DIR_PAGE_MAX, plus).await?;
+            next = page.entries.last().filter(|_| !page.end).map(|entry| entry.cookie);
+
+            let with_local_cookie =
+                |entry: v1::DirEntry| v1::DirEntry { cookie: dir_cookie::local(&entry.name), ..entry };
+            rest.entries
+                .extend(page.entries.into_iter().map(with_local_cookie).filter(|entry| entry.cookie > after));
+            rest.entries.sort_by_key(|entry| entry.cookie);
+
+            // Entries with the same cookie are never split.
+            if let Some(last) = rest.entries.get(max as usize - 1).map(|entry| entry.cookie) {
+                rest.entries.retain(|entry| entry.cookie <= last);
+                rest.end = false;
+            }
+        }
+        Ok(rest)
+    }
+
     /// Records that a directory was listed. Attributes without a valid lease suffice: the master never moves
     /// an access time back.
     fn directory_accessed(&self, dir: InodeNo) {
@@ -164,7 +202,7 @@ impl ClientState {
         let query = v1::ReadDir { ino: dir.get(), cookie, max_entries: max, plus, ..Default::default() };
         self.session.leases().prolong_reader_slice(dir);
         let response = self.session.ask(cred, query::Op::ReadDir(query)).await;
-        let ticket = ticket.at(response.seen);
+        let ticket = self.accept(ticket, &response);
         let mut page = match response.result? {
             answer::Body::DirPage(page) => page,
             other => return Err(unexpected(&other)),

@@ -1,6 +1,7 @@
 //! History as a mount needs it: a version at each close, and the root of a mounted snapshot.
 
 use super::resolve::process_cred;
+use crate::session::check_version_kept;
 use crate::vfs::{Client, ClientState, OpenFile, own_cred, unexpected};
 use bytes::Bytes;
 use dfs_proto::tree::{BLOCKS_XATTR, HANDOVER_SECONDS};
@@ -68,7 +69,7 @@ impl Client {
             && file.state.modified.swap(false, Ordering::Relaxed);
         if is_due {
             file.has_emptied.store(false, Ordering::Relaxed);
-            Box::pin(self.request_version(file.ino)).await;
+            Box::pin(self.request_version(file)).await;
         }
     }
 
@@ -85,29 +86,35 @@ impl Client {
         let inner = &self.inner;
         let is_empty = || inner.cache.last_attr(file.ino).is_some_and(|attr| inner.overlaid(attr).size == 0);
         if file.has_emptied.swap(false, Ordering::Relaxed) && is_empty() {
-            Box::pin(self.request_version(file.ino)).await;
+            Box::pin(self.request_version(file)).await;
         }
     }
 
     /// The data is stored even if no version is, so the program gets no error.
-    async fn request_version(&self, ino: InodeNo) {
+    async fn request_version(&self, file: &OpenFile) {
+        let inner = &self.inner;
+        let Err(cause) = inner.keep_version_async(file) else { return };
+
         // A failed flush keeps its error for the close that follows.
-        if self.inner.flush_if_dirty(ino).await.is_err() {
+        let _waiting = inner.session.waiting(cause);
+        if inner.flush_if_dirty(file.ino).await.is_err() {
             return;
         }
 
         let keep = tree_change::Op::KeepVersion(v1::KeepVersion::default());
-        let error = match self.change_tree(&own_cred(), ino, keep).await {
-            Ok(report) if report.exclusive_bytes == 0 => return,
-            Ok(_) => FsError::new(ErrorCode::ErrorQuota, "the quota's history allowance is used up"),
-            Err(error) => error,
-        };
-        self.inner.metrics.versions_not_kept.add(1);
-        tracing::warn!(%ino, %error, "a version of a file was not kept");
+        let report = self.change_tree(&own_cred(), file.ino, keep).await;
+        if let Err(error) = report.and_then(|report| check_version_kept(&report)) {
+            inner.version_not_kept(file.ino, &error);
+        }
     }
 }
 
 impl ClientState {
+    pub(in crate::vfs) fn version_not_kept(&self, ino: InodeNo, error: &FsError) {
+        self.metrics.versions_not_kept.add(1);
+        tracing::warn!(%ino, %error, "a version of a file was not kept");
+    }
+
     pub(in crate::vfs) fn note_handover(&self, dir: InodeNo, file: &v1::Attr) {
         let is_predicted = || self.cache.last_attr(dir).is_some_and(|dir| dir.versions >= file.versions);
         if file.versions == 0 || file.kind() != v1::Kind::File || is_predicted() {

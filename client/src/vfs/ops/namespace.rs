@@ -1,12 +1,13 @@
 //! Namespace operations: create, mkdir, symlink, mknod, unlink, rmdir, rename, link, readlink.
 
 use crate::cache::{Ticket, Touched};
+use crate::session::QueuePosition;
 use crate::vfs::removals::Removal;
 use crate::vfs::{
     Client, ClientState, OpenFile, OpenFlags, attr_of, check_name, entry, own_cred, unexpected,
 };
 use bytes::Bytes;
-use dfs_proto::v1::{self, Attr, Cred, answer, mutation, query};
+use dfs_proto::v1::{self, Attr, Cred, WaitCause, answer, mutation, query};
 use dfs_proto::{FsResult, InodeNo};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -36,12 +37,13 @@ impl Client {
         self.inner.session.before_change(&[parent], false).await?;
 
         let mut entry = self.inner.create_async(cred, &create);
-        if entry.is_none() && self.inner.learn_names(parent).await {
+        if entry.is_err() && self.inner.learn_names(cred, parent).await {
             entry = self.inner.create_async(cred, &create);
         }
-        if let Some(attr) = entry {
-            return Ok(Entry { attr: self.inner.overlaid(attr), created: true });
-        }
+        let _waiting = match entry {
+            Ok(attr) => return Ok(Entry { attr: self.inner.overlaid(attr), created: true }),
+            Err(cause) => self.inner.session.waiting(cause),
+        };
 
         let began = self.inner.session.leases().now();
         let entry = self.create_sync(cred, create).await;
@@ -54,7 +56,7 @@ impl Client {
     pub fn create_at_once(&self, cred: &Cred, create: &v1::Create) -> Option<Attr> {
         check_name(&create.name).ok().filter(|()| self.inner.session.lets_change(InodeNo(create.parent)))?;
         self.inner.before_adding(InodeNo(create.parent), &create.name).ok()?;
-        self.inner.create_async(cred, create).map(|attr| self.inner.overlaid(attr))
+        self.inner.create_async(cred, create).ok().map(|attr| self.inner.overlaid(attr))
     }
 
     pub(in crate::vfs) async fn create_sync(&self, cred: &Cred, create: v1::Create) -> FsResult<Entry> {
@@ -196,7 +198,7 @@ impl Client {
         directory: bool,
     ) -> Option<()> {
         check_name(name).ok().filter(|()| self.inner.session.lets_change(parent))?;
-        self.inner.remove_async(cred, parent, name, directory, removal.0)
+        self.inner.remove_async(cred, parent, name, directory, removal.0).ok()
     }
 
     /// Renames, replacing any inode that has the new name; with `exchange`, swaps two names. The moved file's
@@ -226,21 +228,22 @@ impl Client {
 
         let old = (parent, name);
         let new = (new_parent, new_name);
-        let try_async = || (!exchange).then(|| inner.rename_async(cred, old, new, no_replace)).flatten();
-        if try_async().is_some() {
-            return Ok(());
-        }
+        let try_async = || {
+            if exchange { Err(WaitCause::Operation) } else { inner.rename_async(cred, old, new, no_replace) }
+        };
+        let Err(cause) = try_async() else { return Ok(()) };
 
-        if !exchange && inner.lacks_entry(parent, name) {
+        let _waiting = inner.session.waiting(cause);
+        if !exchange && inner.session.leases().may_write(parent) {
             // One recall for a page of files, instead of one for each rename.
-            inner.take_entries(parent).await;
+            Box::pin(inner.lease_name(cred, parent, name)).await;
         }
 
         let mut flushed = inner.flush_named(cred, parent, name).await?;
         if exchange {
             flushed |= inner.flush_named(cred, new_parent, new_name).await?;
         }
-        if flushed && try_async().is_some() {
+        if flushed && try_async().is_ok() {
             return Ok(());
         }
         let renamed =
@@ -362,14 +365,34 @@ impl Client {
         self.inner.files.linked(ino);
         self.inner.session.before_change(&[new_parent], false).await?;
 
-        let mut linked = self.inner.link_async(cred, ino, new_parent, new_name);
-        if linked.is_none() && self.inner.flush_for_names(ino).await? {
-            linked = self.inner.link_async(cred, ino, new_parent, new_name);
-        }
-        if let Some(attr) = linked {
-            return Ok(self.inner.overlaid(attr));
+        let inner = &self.inner;
+        let try_async = || inner.link_async(cred, ino, new_parent, new_name).map(|attr| inner.overlaid(attr));
+        let _waiting = match try_async() {
+            Ok(attr) => return Ok(attr),
+            Err(cause) => inner.session.waiting(cause),
+        };
+
+        let has_leases =
+            inner.session.leases().may_write(new_parent) && Box::pin(inner.lease_siblings(cred, ino)).await;
+        if (inner.flush_for_names(ino).await? || has_leases)
+            && let Ok(attr) = try_async()
+        {
+            return Ok(attr);
         }
 
+        let began = inner.session.leases().now();
+        let linked = self.link_at_master(cred, ino, new_parent, new_name).await;
+        inner.changed_synchronously(new_parent, began).await;
+        linked
+    }
+
+    async fn link_at_master(
+        &self,
+        cred: &Cred,
+        ino: InodeNo,
+        new_parent: InodeNo,
+        new_name: &[u8],
+    ) -> FsResult<Attr> {
         let change = v1::Link {
             ino: ino.get(),
             new_parent: new_parent.get(),
@@ -417,7 +440,7 @@ impl ClientState {
     }
 
     async fn remove(
-        &self,
+        self: &Arc<Self>,
         cred: &Cred,
         parent: InodeNo,
         name: &[u8],
@@ -430,13 +453,12 @@ impl ClientState {
         self.session.before_change(&[parent], true).await?;
 
         let mut removed = self.remove_async(cred, parent, name, directory, removal);
-        if removed.is_none() && self.lacks_entry(parent, name) && self.take_entries(parent).await {
+        if removed.is_err() && Box::pin(self.lease_name(cred, parent, name)).await {
             removed = self.remove_async(cred, parent, name, directory, removal);
         }
-        if removed.is_some() {
-            return Ok(());
-        }
+        let Err(cause) = removed else { return Ok(()) };
 
+        let _waiting = self.session.waiting(cause);
         let began = self.session.leases().now();
         let removed = self.remove_sync(cred, parent, name, directory, removal).await;
         self.missed_entry();
@@ -447,7 +469,7 @@ impl ClientState {
     /// Commits a buffered chown of a file that is about to lose its name: in a sticky directory, the master
     /// checks the owner.
     async fn settle_owner(&self, cred: &Cred, parent: InodeNo, name: &[u8]) {
-        if cred.uid != 0
+        if !self.effective(cred).is_root()
             && !self.data.is_clean()
             && let Some(ino) = self.maybe_dirty(cred, parent, name).await
             && let Err(error) = self.settle_attrs(ino).await
@@ -551,7 +573,12 @@ impl ClientState {
 
     /// The same for a write-leased inode, given its previous attributes. `after_bytes`: see
     /// [`crate::cache::Cache::apply_local_after_data`].
-    pub(in crate::vfs) fn apply_local_unlink(&self, before: &Attr, after_bytes: bool, now: v1::Timestamp) {
+    pub(in crate::vfs) fn apply_local_unlink(
+        &self,
+        before: &Attr,
+        after_bytes: Option<QueuePosition>,
+        now: v1::Timestamp,
+    ) {
         let attr = self.cache.apply_local_after_data(before, after_bytes, |attr| attr.loses_name(now));
         self.lost_name(&attr);
     }

@@ -1,10 +1,10 @@
 //! Extended attribute (xattr) operations: get, set, list, remove.
 
 use crate::cache::Touched;
+use crate::data::AttrSet;
 use crate::vfs::{Client, ClientState, entry, unexpected};
 use bytes::Bytes;
 use dfs_proto::posix::acl;
-use dfs_proto::posix::acl::Acl;
 use dfs_proto::posix::attr::CAPABILITY;
 use dfs_proto::v1::{self, Attr, Cred, ErrorCode, answer, mutation, query};
 use dfs_proto::{FsError, FsResult, InodeNo, limits};
@@ -16,6 +16,17 @@ impl Client {
     pub fn lacks_xattr(&self, ino: InodeNo, name: &[u8]) -> bool {
         let known = || self.inner.cache.attr(ino);
         check_xattr_name(name).is_ok() && known().is_some_and(|(attr, _)| lacks(&attr, name))
+    }
+
+    /// The value of an ACL's xattr, if the inode has that ACL and it is cached.
+    #[must_use]
+    pub fn cached_acl(&self, ino: InodeNo, name: &[u8]) -> Option<Bytes> {
+        let value = match name {
+            acl::ACCESS => self.inner.cached_permissions(ino)?.access_acl()?.encode(),
+            acl::DEFAULT => self.inner.cached_permissions(ino)?.default_acl()?.encode(),
+            _ => return None,
+        };
+        Some(value.into())
     }
 
     /// Whether an inode is known to have no extended attributes. [`Client::listxattr`] then needs no query.
@@ -36,8 +47,15 @@ impl Client {
             return Err(ErrorCode::ErrorNoData.into());
         }
 
-        // The leader checks these against the mode and owner that it has.
-        if name.starts_with(b"user.") && self.inner.buffers_rights(ino) {
+        if let Some(value) = self.cached_acl(ino, name) {
+            return Ok(value);
+        }
+        if name == acl::ACCESS && self.cached_attr(ino).is_some_and(|(shown, _)| !shown.has_acl) {
+            return Err(ErrorCode::ErrorNoData.into());
+        }
+
+        // The leader answers these by the mode and owner that it has.
+        if (name.starts_with(b"user.") || name == acl::ACCESS) && self.inner.buffers_rights(ino) {
             Box::pin(self.inner.settle_attrs(ino)).await?;
         }
 
@@ -82,15 +100,16 @@ impl Client {
             replace,
             lock: None,
         };
-        self.change_xattr(cred, ino, mutation::Op::SetXattr(change)).await
+        self.change_xattr(cred, ino, name, mutation::Op::SetXattr(change)).await
     }
 
     /// Changes a file's Object Lock, once its buffered data is committed.
     pub(crate) async fn change_lock(&self, cred: &Cred, ino: InodeNo, lock: v1::ChangeLock) -> FsResult<()> {
         self.inner.flush_if_dirty(ino).await?;
-        let name = Bytes::from_static(dfs_proto::object_lock::XATTR);
-        let change = v1::SetXattr { ino: ino.get(), name, lock: Some(lock), ..v1::SetXattr::default() };
-        self.change_xattr(cred, ino, mutation::Op::SetXattr(change)).await
+        let name = dfs_proto::object_lock::XATTR;
+        let change =
+            v1::SetXattr { ino: ino.get(), name: name.into(), lock: Some(lock), ..v1::SetXattr::default() };
+        self.change_xattr(cred, ino, name, mutation::Op::SetXattr(change)).await
     }
 
     /// The names of the extended attributes that the caller may see: `trusted.*` is for root.
@@ -98,8 +117,13 @@ impl Client {
     /// # Errors
     /// The session's.
     pub async fn listxattr(&self, cred: &Cred, ino: InodeNo) -> FsResult<Vec<Bytes>> {
-        if self.lacks_xattrs(ino) {
-            return Ok(Vec::new());
+        if let Some((attr, _)) = self.cached_attr(ino).filter(|(attr, _)| attr.bare && !attr.has_capability) {
+            let acls = [acl::ACCESS, acl::DEFAULT].into_iter().filter(|name| !lacks(&attr, name));
+            return Ok(acls.map(Bytes::from_static).collect());
+        }
+
+        if self.inner.buffered_attrs(ino).is_some_and(|set| set.removes_acl) {
+            Box::pin(self.inner.settle_attrs(ino)).await?;
         }
         let query = query::Op::ListXattr(v1::ListXattr { ino: ino.get() });
         match self.inner.master.query(cred, query).await? {
@@ -115,18 +139,28 @@ impl Client {
     pub async fn removexattr(&self, cred: &Cred, ino: InodeNo, name: &[u8]) -> FsResult<()> {
         check_xattr_name(name)?;
         let change = v1::RemoveXattr { ino: ino.get(), name: Bytes::copy_from_slice(name) };
-        self.change_xattr(cred, ino, mutation::Op::RemoveXattr(change)).await
+        self.change_xattr(cred, ino, name, mutation::Op::RemoveXattr(change)).await
     }
 
     /// Changes an xattr. It may be an ACL, which changes the mode, so the answer carries the attributes.
-    async fn change_xattr(&self, cred: &Cred, ino: InodeNo, change: mutation::Op) -> FsResult<()> {
+    async fn change_xattr(
+        &self,
+        cred: &Cred,
+        ino: InodeNo,
+        name: &[u8],
+        change: mutation::Op,
+    ) -> FsResult<()> {
         self.inner.session.before_change(&[], false).await?;
-        let try_async = || {
-            let labelled = self.inner.xattr_async(cred, ino, &change);
-            labelled.or_else(|| self.inner.set_plain_acl(cred, ino, &change)).is_some()
+        let try_async = || match name {
+            acl::ACCESS => self.inner.access_acl_async(cred, ino, &change),
+            acl::DEFAULT => self.inner.default_acl_async(cred, ino, &change),
+            _ => self.inner.xattr_async(cred, ino, name, &change),
         };
+        let Err(cause) = try_async() else { return Ok(()) };
+
+        let _waiting = self.inner.session.waiting(cause);
         let is_bare = || self.inner.cache.attr(ino).is_some_and(|(attr, _)| attr.bare);
-        if try_async() || (is_bare() && self.inner.lease_siblings(cred, ino).await && try_async()) {
+        if is_bare() && Box::pin(self.inner.lease_siblings(cred, ino)).await && try_async().is_ok() {
             return Ok(());
         }
 
@@ -136,6 +170,9 @@ impl Client {
         let (finished, answer) = self.inner.change(cred, change, Touched::inode(ino)).await;
         // While this mutation is in flight, no other xattr change of the inode is asynchronous.
         self.inner.xattrs.forget(ino);
+        if [acl::ACCESS, acl::DEFAULT].contains(&name) {
+            self.inner.cache.forget_acls(ino);
+        }
 
         match answer.and_then(entry) {
             Ok(attr) => {
@@ -156,36 +193,18 @@ impl Client {
 impl ClientState {
     /// Whether a mode, owner or group waits for the commit of the file's data.
     fn buffers_rights(&self, ino: InodeNo) -> bool {
-        let buffered = self.data.dirty(ino).and_then(|dirty| dirty.set);
-        buffered.is_some_and(|(set, _)| set.changes_rights())
+        self.buffered_attrs(ino).is_some_and(|set| set.changes_rights())
+    }
+
+    fn buffered_attrs(&self, ino: InodeNo) -> Option<AttrSet> {
+        self.data.dirty(ino)?.set.map(|(set, _)| set)
     }
 
     /// Times affect no permission, and no crash shows the order of changes to a file without a name.
     fn buffers_only_unseen_times(&self, ino: InodeNo) -> bool {
-        let Some((set, _)) = self.data.dirty(ino).and_then(|dirty| dirty.set) else { return false };
+        let Some(set) = self.buffered_attrs(ino) else { return false };
         let is_nameless = self.cache.attr(ino).is_some_and(|(attr, _)| attr.nlink == 0);
         is_nameless && !set.changes_rights()
-    }
-
-    /// Sets a minimal ACL (equivalent to a mode) or removes the ACL on an inode that has none, as `cp -p`
-    /// does for each file. That is a chmod(2) or a no-op. None: only the master can decide the outcome.
-    fn set_plain_acl(&self, cred: &Cred, ino: InodeNo, change: &mutation::Op) -> Option<()> {
-        let known = self.write_leased_attr(ino)?;
-        let attr = self.overlaid(known);
-        match change {
-            mutation::Op::SetXattr(set) if set.name == acl::ACCESS && !set.create && !set.replace => {
-                let list = Acl::parse(&set.value).ok()?.filter(Acl::is_minimal)?;
-                // Another thread may be about to change the other bits.
-                let mode = (attr.mode & !0o777 == 0).then(|| list.mode())?;
-                let chmod = v1::SetAttr { ino: ino.get(), mode: Some(mode), ..v1::SetAttr::default() };
-                self.set_with_data(cred, &chmod).or_else(|| self.set_async(cred, &chmod)).map(drop)
-            }
-            mutation::Op::RemoveXattr(remove) if [acl::ACCESS, acl::DEFAULT].contains(&&remove.name[..]) => {
-                let may = !self.is_squashed(cred) && (cred.is_root() || cred.uid == attr.uid);
-                (may && attr.flags == 0 && lacks(&attr, &remove.name)).then_some(())
-            }
-            _ => None,
-        }
     }
 }
 

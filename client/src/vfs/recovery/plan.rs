@@ -227,6 +227,7 @@ impl Baseline {
             gid: set.gid.filter(|_| old.gid == now.gid),
             atime: set.atime,
             mtime: set.mtime.filter(|_| self.has_own_mtime(now)),
+            removes_acl: set.removes_acl && old.mode == now.mode,
         };
         // A later write or chown would have cleared the set-id bits.
         if !self.has_own_mtime(now) || old.uid != now.uid || old.gid != now.gid {

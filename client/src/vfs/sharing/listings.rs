@@ -64,11 +64,11 @@ impl ClientState {
         let more = v1::Compound { listing: request.map(UpdateRequest::to_proto), ..v1::Compound::default() };
         let response = Box::pin(self.session.ask_with(&own_cred(), query, more)).await;
 
+        let ticket = self.accept(ticket, &response);
         let (attr, update) = match response.result? {
             Body::NameChanges(update) => (attr_of(update.dir)?, Some(update)),
             other => (entry(other)?, None),
         };
-        let ticket = ticket.at(response.seen);
         self.cache.put_attr(&ticket, &attr);
         if let Some(request) = request {
             self.cache.put_update(&ticket, request, &attr, update.as_ref());

@@ -9,17 +9,13 @@ use crate::session::delegation::opens::changes_rights_of;
 use crate::session::requests::{LeaseRecall, Outcome, PendingRequest, Response};
 use crate::session::state::SessionState;
 use dfs_proto::operation::Effect;
-use dfs_proto::v1::{self, Cred, Request, Timestamp, answer::Body, mutation, request};
+use dfs_proto::v1::{self, Cred, ErrorCode, Request, Timestamp, WaitCause, answer::Body, mutation, request};
 use dfs_proto::{FsError, FsResult, InodeNo, SessionId};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 /// The maximum number of operations that wait for data. Every sync waits for all of them.
 const AWAITING_MAX: usize = 1024;
-
-/// The operation cannot be asynchronous: the caller must wait for the master.
-#[derive(Debug)]
-pub(in crate::session) struct MustWait;
 
 /// An asynchronous metadata operation that failed after it was acknowledged.
 #[derive(Clone, Debug, PartialEq)]
@@ -92,11 +88,12 @@ impl PendingRequest {
     /// applications.
     pub fn advance_time_to(&mut self, time: Option<Timestamp>) -> Vec<InodeNo> {
         let key = |time: Option<Timestamp>| time.map(|time| time.key());
+        let changes_times = !change_in(&self.request).is_some_and(mutation::Op::keeps_version);
         match (&mut self.pending_op, &mut self.request.behind) {
             (Some(pending_op), Some(made)) if key(made.made) < key(time) => {
                 pending_op.ctime = time;
                 made.made = time;
-                touched_by(self).into_iter().map(InodeNo).collect()
+                if changes_times { touched_by(self).into_iter().map(InodeNo).collect() } else { Vec::new() }
             }
             _ => Vec::new(),
         }
@@ -108,7 +105,7 @@ impl SessionState {
     /// and the lease to evict if the lease on a created inode exceeds the limit.
     ///
     /// # Errors
-    /// The program is to wait for the answer.
+    /// Why the program must wait for the answer.
     pub fn submit_async(
         &mut self,
         cred: &Cred,
@@ -116,26 +113,31 @@ impl SessionState {
         made: v1::Behind,
         pending_op: PendingOp,
         previous_rights: Option<v1::Rights>,
-    ) -> Result<(QueuePosition, Option<LeaseRecall>), MustWait> {
+    ) -> Result<(QueuePosition, Option<LeaseRecall>), WaitCause> {
         let since = Instant::now();
         let (touched, born) = tracker::touched(&change, &made);
         // Leases end under the mutex that is held here, so from now on they end only after the answer.
-        let leased = touched.iter().all(|ino| self.leasing.leases.may_write(InodeNo(*ino)));
+        if !touched.iter().all(|ino| self.leasing.leases.may_write(InodeNo(*ino))) {
+            return Err(WaitCause::Lease);
+        }
+
+        let is_same_session = self.connection.welcomed && self.identity.session == pending_op.session.get();
+        if !is_same_session || self.fencing.stops_current_call() {
+            return Err(WaitCause::Health);
+        }
 
         // The master must know that a file is open before its last name is removed, or its rights change.
-        let restricted = loses_name(&change, &made).or_else(|| changes_rights_of(&change));
-        let opens_registered = !restricted.is_some_and(|ino| self.has_unregistered_open(ino));
-        let is_same_session = self.connection.welcomed && self.identity.session == pending_op.session.get();
-        let is_predictable = is_same_session
-            && leased
-            && opens_registered
-            && !self.fencing.stops_current_call()
-            && !self.is_unsafe_to_pipeline(&change, pending_op.ino);
+        let lasting_owner = lasting_owner(&change, previous_rights);
+        let precedes_open = loses_name(&change, &made).is_some_and(|ino| self.has_unregistered_open(ino))
+            || changes_rights_of(&change).is_some_and(|ino| self.endangers_open(ino, lasting_owner));
+        if precedes_open || self.is_unsafe_to_pipeline(&change, &pending_op) {
+            return Err(WaitCause::Order);
+        }
+
         let ops = &self.async_meta;
-        let too_many_await_data =
-            || pending_op.after_bytes && ops.queue.awaiting() + ops.replay.awaiting() >= AWAITING_MAX;
-        if !is_predictable || !ops.tracker.is_allowed(since) || too_many_await_data() {
-            return Err(MustWait);
+        ops.tracker.check_allowed(since)?;
+        if pending_op.after_bytes && ops.queue.awaiting() + ops.replay.awaiting() >= AWAITING_MAX {
+            return Err(WaitCause::Backlog);
         }
 
         let entry = self.journal_change(cred, &change, made, previous_rights)?;
@@ -149,7 +151,10 @@ impl SessionState {
             self.async_meta.tracker.resizes(place, ino);
         }
         if let Some(ino) = changes_rights_of(&change) {
-            self.async_meta.tracker.changes_rights(place, ino);
+            self.async_meta.tracker.changes_rights(place, ino, lasting_owner.is_none());
+        }
+        if change.keeps_version() {
+            self.async_meta.tracker.keeps_version(place, pending_op.ino.get());
         }
 
         let request = Request { previous_rights, ..in_order(cred, change, made) };
@@ -207,8 +212,8 @@ impl SessionState {
     /// The data that an operation waited for is committed, with these attributes as the result, or is lost.
     /// If it is lost, the operation fails, so that no name refers to missing data. Later operations that
     /// remove a name fail too, because their target may be the only copy left: a program may keep the file
-    /// that it replaces or has copied until the new file has its name. Only an unlink or an xattr change does
-    /// not need the data.
+    /// that it replaces or has copied until the new file has its name. Only an unlink, an xattr change and a
+    /// version do not need the data.
     pub fn followed(&mut self, place: QueuePosition, committed: FsResult<Option<v1::Attr>>) -> Outcome {
         let mut outcome = Outcome::default();
         if self.followed_sent(place, &committed, &mut outcome) {
@@ -227,10 +232,10 @@ impl SessionState {
         committed: FsResult<Option<v1::Attr>>,
         outcome: &mut Outcome,
     ) {
-        use mutation::Op::{RemoveXattr, SetXattr, Unlink};
+        use mutation::Op::{RemoveXattr, SetXattr, Tree, Unlink};
 
         let needs_none = |pending: &PendingRequest| {
-            matches!(change_in(&pending.request), Some(Unlink(_) | SetXattr(_) | RemoveXattr(_)))
+            matches!(change_in(&pending.request), Some(Unlink(_) | SetXattr(_) | RemoveXattr(_) | Tree(_)))
         };
         match committed {
             Err(error) if !self.async_meta.queue.get(place).is_some_and(needs_none) => {
@@ -265,7 +270,15 @@ impl SessionState {
     }
 
     /// Compares an operation's predicted outcome with the master's answer.
-    pub fn compare(&mut self, pending_op: &PendingOp, body: &Body, outcome: &mut Outcome) {
+    pub fn compare(&mut self, pending: &PendingRequest, body: &Body, outcome: &mut Outcome) {
+        let Some(pending_op) = &pending.pending_op else { return };
+        if let Body::Tree(report) = body {
+            if let Err(error) = check_version_kept(report) {
+                self.async_meta.undo(pending, &error, outcome);
+            }
+            return;
+        }
+
         match pending_op.check(body) {
             Prediction::Yes => return,
             Prediction::AsVersion(version) => {
@@ -285,9 +298,23 @@ impl SessionState {
     }
 }
 
+/// Interprets the response to a request for a version.
+pub(crate) fn check_version_kept(report: &v1::TreeReport) -> FsResult<()> {
+    if report.exclusive_bytes > 0 {
+        return Err(FsError::new(ErrorCode::ErrorQuota, "the quota's history allowance is used up"));
+    }
+    Ok(())
+}
+
 /// The inode that may lose its last name through an operation.
 fn loses_name(change: &mutation::Op, made: &v1::Behind) -> Option<u64> {
     change.describe().unlinked_inode(made).map(InodeNo::get)
+}
+
+/// The owner of the inode whose attributes an operation sets, unless it gives the inode another.
+fn lasting_owner(change: &mutation::Op, previous: Option<v1::Rights>) -> Option<u32> {
+    let mutation::Op::SetAttr(set) = change else { return None };
+    previous.map(|rights| rights.uid).filter(|owner| set.uid.is_none_or(|uid| uid == *owner))
 }
 
 /// The inodes that an asynchronous operation touches.

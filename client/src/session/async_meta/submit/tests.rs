@@ -136,7 +136,7 @@ fn no_bytes_are_needed_to_remove_a_name() {
 #[test]
 fn a_file_that_the_master_does_not_know_to_be_open_is_renamed_at_once_but_not_removed() {
     let mut state = connected();
-    assert!(state.open_delegated(&Cred::default(), InodeNo(FILE)));
+    assert!(state.open_delegated(&Cred::default(), InodeNo(FILE), None));
     rename(&mut state, FILE, false);
     let made = v1::Behind { made: at(5), ino: FILE, replaced: 0, needs: 0 };
     let ino = InodeNo(FILE);
@@ -152,12 +152,12 @@ fn no_open_is_delegated_while_a_change_of_permissions_is_unanswered() {
     let chmod = v1::SetAttr { ino: FILE, mode: Some(0o644), ..v1::SetAttr::default() };
     let made = v1::Behind { made: at(5), ..v1::Behind::default() };
     submit_op(&mut state, mutation::Op::SetAttr(chmod), made, FILE, false);
-    assert!(!state.open_delegated(&Cred::default(), InodeNo(FILE)));
+    assert!(!state.open_delegated(&Cred::default(), InodeNo(FILE), None));
 
     let requests = sent(&mut state);
     let attr = Some(v1::Attr { ino: FILE, version: 9, ctime: at(5), ..v1::Attr::default() });
     reply(&mut state, requests[0].seq, Body::Entry(v1::Entry { attr, ..v1::Entry::default() }));
-    assert!(state.open_delegated(&Cred::default(), InodeNo(FILE)));
+    assert!(state.open_delegated(&Cred::default(), InodeNo(FILE), None));
 }
 
 #[test]
@@ -166,7 +166,7 @@ fn an_open_that_came_before_its_file_was_made_is_sent_again() {
     let made = v1::Behind { made: at(5), ino: 9, replaced: 0, needs: 0 };
     let create = mutation::Op::Create(v1::Create { parent: DIR, ..v1::Create::default() });
     submit_op(&mut state, create, made, DIR, false);
-    assert!(state.open_delegated(&Cred::default(), InodeNo(9)));
+    assert!(state.open_delegated(&Cred::default(), InodeNo(9), None));
 
     state.register_opens(Opens::Of(9));
     let requests = sent(&mut state);

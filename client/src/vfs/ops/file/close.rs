@@ -185,6 +185,11 @@ impl Client {
         let baselines = Arc::clone(&inner.recovery.baselines);
         let keeps_lease = remains == AfterClose::Named && inner.keeps_lease(&file.state);
 
+        // A delegated open would make a removal wait, and the data does not need it.
+        let is_closed = flags.is_plain_read() && session.close_delegated(ino);
+        let lingering = Arc::clone(&inner.lingering);
+        let offered = (flags.write && !hands_off).then(|| lingering.add(ino, file.uid, flags));
+
         let sender = hands_off.then(|| Arc::clone(inner));
         inner.background.spawn(async move {
             if let Some(sender) = sender {
@@ -193,6 +198,10 @@ impl Client {
 
             // An error is kept for the next caller, because no caller waits here.
             for poll in 0.. {
+                if offered.is_some_and(|id| !lingering.contains(ino, id)) {
+                    break;
+                }
+
                 // The master accepts data only for open files. It may not know of a reader, or of an
                 // asynchronous open.
                 let has_writer = || files.state(ino).is_some_and(|file| file.has_writer());
@@ -201,6 +210,11 @@ impl Client {
                     break;
                 }
                 tokio::time::sleep(STORED_POLL).await;
+            }
+
+            // The release of the open that took this one over does the rest.
+            if offered.is_some_and(|id| !lingering.end(ino, id)) {
+                return;
             }
 
             if !files.is_open(ino) && data.dirty(ino).is_none() {
@@ -212,7 +226,7 @@ impl Client {
                 session.downgrade_if_clean(ino, || data.dirty(ino).is_none());
             }
 
-            if let Err(error) = close_open(&session, ino, flags).await {
+            if !is_closed && let Err(error) = close_open(&session, ino, flags).await {
                 tracing::warn!(%ino, %error, "a file could not be closed at the master");
             }
         });

@@ -2,6 +2,7 @@
 
 mod close;
 mod disk_cache;
+mod lingering;
 mod mapping;
 mod open;
 mod open_intent;
@@ -11,6 +12,7 @@ mod truncation;
 mod wal_index;
 mod write;
 
+pub(in crate::vfs) use lingering::LingeringOpens;
 pub(in crate::vfs) use open_intent::OpenIntent;
 pub(in crate::vfs) use truncation::Truncation;
 pub(in crate::vfs) use wal_index::WalIndex;

@@ -41,7 +41,7 @@ impl Drop for Opening<'_> {
 impl Client {
     /// Opens a regular file. The master checks permissions and keeps the inode while it is open. The first
     /// slices come with the answer, so reading a small file needs no further request. Opening a file for
-    /// reading that is cached under a lease needs no request at all.
+    /// reading that is cached under a lease needs no request at all, nor does opening one that was just written.
     ///
     /// # Errors
     /// ErrorAccess, ErrorIsDir, ErrorStale, and the session's.
@@ -67,6 +67,10 @@ impl Client {
             return Ok(OpenFile::new(state, flags, cred.uid, &inner.fences));
         }
 
+        if let Some(file) = inner.reopen(cred, ino, flags) {
+            return Ok(file);
+        }
+
         let opening = Opening::begin(inner, ino);
         inner.settle_attrs(ino).await?;
         let ticket = inner.cache.ticket();
@@ -87,8 +91,9 @@ impl Client {
         } else {
             let more = v1::Compound { write_lease: lacked_lease, ..v1::Compound::default() };
             let response = inner.session.get_with(cred, hold::Op::Open(query), more).await;
+            let ticket = inner.accept(ticket, &response);
             match response.result? {
-                answer::Body::Opened(opened) => (opened, ticket.at(response.seen)),
+                answer::Body::Opened(opened) => (opened, ticket),
                 other => return Err(unexpected(&other).into()),
             }
         };
@@ -119,7 +124,7 @@ impl Client {
         if flags.truncate {
             file.has_emptied.store(inner.keeps_emptied(attr), Ordering::Relaxed);
             if lacked_lease {
-                inner.lease_for_next_overwrites(cred, ino).await;
+                Box::pin(inner.lease_for_next_overwrites(cred, ino)).await;
             }
             if let Err(error) = self.truncate_opened(cred, &file, cached.is_some()).await {
                 self.release(file).await?;
@@ -144,7 +149,7 @@ impl Client {
         }
 
         // Without the lock: an ftruncate(2) that waited for it would block the write-back that a recall needs.
-        self.inner.lease_for_overwrite(cred, ino).await?;
+        self.inner.lease_for_overwrite(ino).await?;
         let _truncation = Truncation::begin(&file.state).await;
         self.change_attr(cred, v1::SetAttr { by_handle: true, ..truncate }).await.map(drop)
     }
@@ -154,17 +159,42 @@ impl ClientState {
     /// Opens a fully cached file for reading as a delegated open. None: ask the master.
     fn open_delegated(&self, cred: &Cred, ino: InodeNo) -> Option<Arc<FileState>> {
         // An asynchronous removal of the last name either precedes this or sees that the file is open.
-        let _order = self.async_meta.order();
-        let opens = self.may_read_from_cache(cred, ino) && self.session.open_delegated(cred, ino);
-        opens.then(|| self.files.opened(ino))
+        let order = self.async_meta.order();
+        let cred = &*self.effective(cred);
+        let (attr, _) = self.cache.attr(ino)?;
+        let is_cached = attr.nlink > 0 && self.data.knows_layout(&attr);
+        if !is_cached
+            || !self.always(attr, |file| file.lets_read(cred))
+            || self.check_reachable(&order, &attr).is_err()
+        {
+            return None;
+        }
+
+        let owner = Some(attr.uid).filter(|owner| *owner == self.overlaid(attr).uid);
+        self.session.open_delegated(cred, ino, owner).then(|| self.files.opened(ino))
     }
 
-    /// Whether a file is fully cached and `cred` may certainly read it.
-    fn may_read_from_cache(&self, cred: &Cred, ino: InodeNo) -> bool {
-        let known = self.cache.attr(ino).filter(|(attr, _)| attr.nlink > 0 && self.data.knows_layout(attr));
-        // The open may be registered before or after a buffered change of permissions is committed.
-        let lets_read =
-            |attr: v1::Attr| attr.surely_lets_read(cred) && self.overlaid(attr).surely_lets_read(cred);
-        !self.is_squashed(cred) && known.is_some_and(|(attr, _)| lets_read(attr))
+    /// Opens a file for writing by taking over the open of a close just before. None: ask the master.
+    fn reopen(&self, cred: &Cred, ino: InodeNo, flags: OpenFlags) -> Option<Arc<OpenFile>> {
+        // The audit log gets these opens from the master.
+        if !flags.writes() || flags.truncate || flags.exec || self.session.audits_opens() {
+            return None;
+        }
+
+        let order = self.async_meta.order();
+        let user = &*self.effective(cred);
+        let attr = self.overlaid(self.write_leased_attr(ino).ok()?);
+        let permissions = self.cache.with_acls(attr);
+        let is_allowed = permissions.lets_write(user) && (!flags.read || permissions.lets_read(user));
+        self.check_reachable(&order, &attr).ok()?;
+        if !is_allowed || attr.nlink == 0 || !self.lingering.take_over(ino, cred.uid, flags) {
+            return None;
+        }
+
+        let state = self.files.opened(ino);
+        drop(order);
+        self.follow_policy(&attr);
+        state.keeps_versions.store(attr.versions > 0, Ordering::Relaxed);
+        Some(OpenFile::new(state, flags, cred.uid, &self.fences))
     }
 }

@@ -22,6 +22,7 @@ impl Client {
         let inner = &self.inner;
         let waits = file.flags.append || file.flags.sync || inner.was_protected(file.ino);
         if waits
+            || inner.awaits_version(file)
             || !inner.fits_quota(&file.state, offset, data.len())
             || inner.loses_privileges(file, privileges)
         {
@@ -124,6 +125,7 @@ impl Client {
         let ino = file.ino;
         let leases = inner.session.leases();
         check_writable(file)?;
+        inner.await_version(file).await?;
         inner.check_mutable(ino, u64::MAX).await?;
 
         let loses = inner.loses_privileges(file, privileges);
@@ -166,6 +168,7 @@ impl ClientState {
         privileges: &Privileges,
     ) -> DataResult<()> {
         check_writable(file)?;
+        self.await_version(file).await?;
         self.check_mutable(file.ino, offset).await?;
         check_end(offset, data.len() as u64)?;
         let loses = self.loses_privileges(file, privileges);

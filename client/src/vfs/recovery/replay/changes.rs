@@ -120,7 +120,9 @@ impl Replay {
 
         if let Err(error) = result {
             let cause = self.check_refusal(error)?;
-            if !self.is_in_effect(change, op).await? {
+            if let mutation::Op::Tree(keep) = op {
+                self.client.inner.version_not_kept(self.ino(keep.ino), &cause);
+            } else if !self.is_in_effect(change, op).await? {
                 self.conflicts += 1;
                 self.report_refusal(change, op, cause).await?;
             }
@@ -216,7 +218,8 @@ impl Replay {
             mutation::Op::SetAttr(v1::SetAttr { ino, .. })
             | mutation::Op::Fallocate(v1::Fallocate { ino, .. })
             | mutation::Op::SetXattr(v1::SetXattr { ino, .. })
-            | mutation::Op::RemoveXattr(v1::RemoveXattr { ino, .. }) => vec![ino],
+            | mutation::Op::RemoveXattr(v1::RemoveXattr { ino, .. })
+            | mutation::Op::Tree(v1::TreeChange { ino, .. }) => vec![ino],
             _ => Vec::new(),
         };
 
