@@ -6,12 +6,24 @@ use crate::fuse::interrupt::InterruptPolicy;
 use crate::fuse::metrics::METADATA_CACHE;
 use crate::fuse::name_cache::LeasedName;
 use crate::fuse::reply::{Responder, at_once};
-use crate::fuse::state::Dfs;
+use crate::fuse::state::{Dfs, MountState};
 use dfs_proto::InodeNo;
 use dfs_proto::v1::Attr;
 use fuser::{Errno, ReplyEntry, Request};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
+
+impl MountState {
+    /// Tells the client by which name a program has probably reached an inode. It sees no lookup of a name
+    /// that the kernel has cached.
+    pub(in crate::fuse) fn hint_name(&self, ino: InodeNo) {
+        if !self.client.has_write_lease(ino)
+            && let Some(alias) = self.inodes.aliases.latest(ino, |_| true)
+        {
+            self.client.hint_name(alias.dir, &alias.name);
+        }
+    }
+}
 
 impl Dfs {
     pub fn serve_lookup(&self, request: &Request, parent: fuser::INodeNo, child: &OsStr, reply: ReplyEntry) {

@@ -95,6 +95,7 @@ impl MountState {
             return Ok(self.cache.truncation_reply(attr).await);
         }
 
+        self.hint_name(InodeNo(change.ino));
         let attr = self.client.setattr(&cred, change).await?;
         if change.uid.is_some() {
             self.inodes.chowned(&attr);

@@ -36,6 +36,7 @@ impl Dfs {
         self.change(request, reply, move |fs, caller| async move {
             let _locked = fs.inodes.names.request_in(ino);
             let cred = caller.xattr_cred(&fs, &key);
+            fs.hint_name(ino);
             Box::pin(fs.mark_bucket_copy(&cred, ino, &key)).await?;
 
             let set = fs.client.setxattr(&cred, ino, &key, &value, create, replace).await;
@@ -64,6 +65,10 @@ impl Dfs {
             || is_plain(key.as_bytes()) && fs.leased_attr(ino).is_some_and(|(attr, _)| attr.bare);
         let lacks = || (lacks_plain() || fs.client.lacks_xattr(ino, key.as_bytes())).then_some(());
         let Some(reply) = at_once(reply, lacks, |reply, ()| reply.error(none)) else { return };
+
+        let acl = || fs.client.cached_acl(ino, key.as_bytes());
+        let respond = |reply, acl: Bytes| Responder::at_once(request, reply).value(&acl, buffer_size);
+        let Some(reply) = at_once(reply, acl, respond) else { return };
 
         let key = name(key);
         let caller = Caller::of(request);

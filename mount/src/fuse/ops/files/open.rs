@@ -58,6 +58,7 @@ impl MountState {
         }
 
         let ends_privileges = truncates && self.may_end_privileges(caller, ino);
+        self.hint_name(ino);
         let opening = self.open_unless_fenced(caller, &cred, ino, wanted);
         let opened =
             if truncates { self.cache.truncate(ino, caller.thread, 0, opening).await } else { opening.await };

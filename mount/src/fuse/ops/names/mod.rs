@@ -211,6 +211,7 @@ impl Dfs {
                 return answer.fail(&error);
             }
 
+            fs.hint_name(ino);
             let linked = fs.client.link(&caller.cred(&fs), ino, parent, &child).await;
             fs.crash.changed(ino);
             fs.changed_by(caller.thread, [parent]);
