@@ -58,6 +58,7 @@ RULES: dict[str, list[str]] = {
     "master/raft/src/storage/*": ["engines"],
     "master/*/time*/*": ["history/wrong_clock"],
     "client/*": ["posix/programs", "cluster/two_mounts"],
+    "client/*/async_meta/*": ["everyday", "posix/model"],
     "client/src/data/*": ["posix/fsx", "bytes/stress"],
     "client/src/data/disk_cache/*": ["disk_cache"],
     "client/src/facade/*": ["commands/files", "gateway/s3"],

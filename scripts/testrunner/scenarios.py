@@ -79,6 +79,7 @@ EXTRA_PACKAGES = {
     "backups/automatic": {"faketime": "faketime"},
     "compatibility/migration_of_release": {"faketime": "faketime"},
     "commands/archive": {"setcap": "libcap2-bin"},
+    "everyday": {"git": "git", "/usr/bin/python3": "python3"},
     "exports/nfs": {
         "ganesha.nfsd": "nfs-ganesha",
         "/usr/lib/*/ganesha/libfsalvfs.so": "nfs-ganesha-vfs",

@@ -1,0 +1,1 @@
+"""What everyday programs cost for every kind of user, mount and directory."""

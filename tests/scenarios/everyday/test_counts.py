@@ -1,0 +1,238 @@
+"""No user, mount or directory needs more than twice the round trips and log entries that root needs.
+
+Root works on a soft mount, in a directory that it has made there. The others work on a mount with default
+settings, in a directory that root has made on another. `pytest -s` shows the counts.
+"""
+
+import contextlib
+import functools
+import itertools
+import os
+import time
+from collections import Counter
+from dataclasses import dataclass, replace
+
+import pytest
+
+from harness.basics import run
+from harness.loopback import Cluster
+
+from .waits import Collector
+from .work import FILES, OTHERS_FILES, OWN_FILES, describe, make_source
+
+pytestmark = pytest.mark.needs("git", "rsync", "setfacl", "/usr/bin/python3")
+
+USER = 1000
+TEAM = 2000
+NOBODY = 65534
+# Root needs next to no round trip in most steps, so a single step may exceed twice that by this many.
+STEP_ALLOWANCE = FILES // 10
+OTHERS_ROUND_TRIPS_PER_FILE = 1 / 3
+# Asynchronous operations share a log entry if they are close in time, so a busy machine makes more entries.
+ATTEMPTS = 4
+
+
+@dataclass(frozen=True)
+class Condition:
+    # A shell command of root in the new directory.
+    setup: str = f"chown {USER}:{USER} . && chmod 750 ."
+    # Arguments of dfs, for the directory.
+    policies: tuple[str, ...] = ()
+    uid: int = USER
+    groups: tuple[int, ...] = ()
+    # Options of `dfs access create`. {} is the parent of the directory.
+    identity: str = ""
+    options: str = "rw"
+    is_made_elsewhere: bool = True
+
+    @property
+    def owner(self):
+        """Who the masters take the user for."""
+        return NOBODY if self.uid == 0 and "--root-squash" in self.identity else self.uid
+
+
+ROOT = Condition(setup="true", uid=0, options="soft", is_made_elsewhere=False)
+CONDITIONS = {
+    "home": Condition(),
+    "supplementary_group": Condition(f"chgrp {TEAM} . && chmod 2770 .", groups=(TEAM,)),
+    "named_user_acl": Condition(f"chmod 750 . && setfacl -m u:{USER}:rwx ."),
+    "default_acl": Condition(f"chmod 2770 . && setfacl -m g:{TEAM}:rwx,d:g:{TEAM}:rwx,d:u:1001:rx .", groups=(TEAM,)),
+    "sticky": Condition("chmod 1777 ."),
+    "hard_mount": replace(ROOT, options="hard"),
+    "confined_identity": Condition(identity="--path {}"),
+    "user_identity": Condition(identity=f"--user {USER}:{USER}"),
+    "root_squash_user": Condition(identity="--root-squash"),
+    "root_squash_root": Condition("chmod 777 .", uid=0, identity="--root-squash"),
+    "quota": Condition(policies=("quota set {} --bytes 10GiB --files 1000000", f"quota set {{}} --user {USER} --bytes 5GiB")),
+    "versions": Condition(policies=("set --versions 10 {}",)),
+    "snapshots": Condition(policies=("snapshot create {} before",)),
+}
+# A close that keeps a version promises that the data is durable, so root must get the same promise.
+BASELINES = {"versions": replace(ROOT, options="soft,flush_on_close")}
+
+
+@dataclass
+class Counts:
+    """By step. The round trips of a step are by system call."""
+
+    round_trips: dict[str, Counter]
+    entries: dict[str, int]
+
+    def row(self, step=None):
+        """The round trips and log entries of a step, or of all."""
+        steps = [step] if step else self.entries
+        return sum(self.round_trips[step].total() for step in steps), sum(self.entries[step] for step in steps)
+
+
+def shell(command, directory, source="", uid=0, groups=()):
+    variables = {"PATH": os.environ["PATH"], "GIT_CONFIG_NOSYSTEM": "1", "SOURCE": str(source)}
+    run("sh", "-ec", f"cd {directory}; {command}", env=variables, cwd="/", user=uid, group=uid, extra_groups=groups)
+
+
+def secure_cluster(sandbox):
+    """Like an installed one, it requires authentication."""
+    cluster = Cluster(sandbox, 1, 1, {"replicas": 1, "authentication": "required"})
+    for role in ("admin", "chunkd"):
+        cluster.run("dfs-master", "credential", role, "--role", role, "--config", cluster.config("master-1"), "--out", cluster.home / role)
+
+    cluster.configure("chunkd-1", {"authentication": "required", "credential": cluster.home / "chunkd", "cluster_key_file": None})
+    cluster.environment["DFS_CREDENTIAL"] = str(cluster.home / "admin")
+    cluster.variables["chunkd-1"] = {"DFS_CREDENTIAL": cluster.home / "chunkd"}
+    return cluster.up()
+
+
+class Site:
+    """A cluster, and the mount of its administrator. Each measurement gets a new mount and a new directory."""
+
+    def __init__(self, sandbox):
+        self.cluster = secure_cluster(sandbox)
+        self.other = self.cluster.mount("other")
+        self.names = (f"run-{number}" for number in itertools.count())
+        self.baselines = {}
+
+    @functools.cache  # noqa: B019
+    def source(self, owner):
+        return make_source(self.cluster.home / f"source-{owner}", owner)
+
+    def log_entries(self):
+        return int(self.cluster.metric("master-1", "dfs_master_raft_applied_entries_total"))
+
+    @contextlib.contextmanager
+    def traced_mount(self, name, condition):
+        credential = self.cluster.home / f"{name}.credential"
+        self.cluster.dfs("access", "create", name, *condition.identity.format(f"/{name}").split(), "--out", credential)
+
+        with contextlib.closing(Collector()) as collector:
+            self.cluster.variables[name] = collector.variables
+            mount = self.cluster.mount(name, options=f"{condition.options},credential={credential}")
+            try:
+                yield mount, collector
+                assert self.cluster.metric(name, "dfs_dropped_spans_total") == 0
+            finally:
+                self.cluster.stop(name)
+        assert "failed after it was acknowledged" not in self.cluster.log(name)
+
+    def prepare(self, directory, condition, work):
+        directory.mkdir(parents=True)
+        shell(condition.setup, directory)
+        shell(work.elsewhere, directory, self.source(condition.owner), condition.owner, condition.groups)
+
+    def measure(self, condition, work):
+        name = next(self.names)
+        (self.other / name).mkdir()
+        self.cluster.dfs("sync", self.other)
+
+        with self.traced_mount(name, condition) as (mount, collector):
+            directory = mount / "work" if "--path" in condition.identity else mount / name / "work"
+            maker = self.other if condition.is_made_elsewhere else mount
+            self.prepare(maker / name / "work", condition, work)
+            self.cluster.dfs("sync", maker)
+            for policy in condition.policies:
+                self.cluster.dfs(*policy.format(f"/{name}/work").split())
+
+            periods = {}
+            entries = {}
+            for step, command in work.steps.items():
+                before = self.log_entries()
+                began = time.time_ns()
+                shell(command, directory, self.source(condition.owner), condition.uid, condition.groups)
+                periods[step] = (began, time.time_ns())
+                self.cluster.dfs("sync", mount)
+                entries[step] = self.log_entries() - before
+
+            collector.catch_up(mount)
+            self.check_tree(name, condition, work)
+        return Counts({step: collector.round_trips(*period) for step, period in periods.items()}, entries)
+
+    def check_tree(self, name, condition, work):
+        """The other mount must show what the same work leaves on the local disk."""
+        local = self.cluster.home / "local" / name
+        self.prepare(local, condition, work)
+        for command in work.steps.values():
+            shell(command, local, self.source(condition.owner), condition.owner, condition.groups)
+
+        expected = describe(local)
+        assert len(expected) > 4 * FILES
+        assert describe(self.other / name / "work") == expected
+
+    def baseline(self, condition, work, *, anew=False):
+        key = (condition, id(work))
+        if anew or key not in self.baselines:
+            self.baselines[key] = self.measure(condition, work)
+        return self.baselines[key]
+
+
+@pytest.fixture(scope="module")
+def site(module_sandbox):
+    return Site(module_sandbox)
+
+
+def table(name, counts, root):
+    lines = [f"{name}, {FILES} files", f"{'':20}{'round trips':>12}{'root':>6}{'log entries':>13}{'root':>6}  calls that waited"]
+    for step in [*counts.entries, None]:
+        (trips, entries), (root_trips, root_entries) = counts.row(step), root.row(step)
+        calls = ", ".join(f"{call} {count}" for call, count in counts.round_trips.get(step, Counter()).most_common(5))
+        lines.append(f"{step or 'total':20}{trips:12}{root_trips:6}{entries:13}{root_entries:6}  {calls}")
+    return "\n".join(lines)
+
+
+def compare(site, name, condition, baseline, work):
+    """Returns the counts of the condition, and their table."""
+    for attempt in range(ATTEMPTS):
+        root = site.baseline(baseline, work, anew=attempt > 0)
+        counts = site.measure(condition, work)
+        shown = table(name, counts, root)
+        print(f"\n{shown}")
+
+        (trips, entries), (root_trips, root_entries) = counts.row(), root.row()
+        slow = [step for step in work.steps if counts.row(step)[0] > 2 * root.row(step)[0] + STEP_ALLOWANCE]
+        if slow or not 0 < trips <= 2 * root_trips:
+            pytest.fail(f"more than twice the round trips of root: {', '.join(slow) or 'total'}\n{shown}", pytrace=False)
+        if 0 < entries <= 2 * root_entries:
+            return counts, shown
+    pytest.fail(f"more than twice the log entries of root, {ATTEMPTS} times\n{shown}", pytrace=False)
+
+
+def check_few_round_trips(counts, limit, shown):
+    slow = [step for step in counts.entries if counts.row(step)[0] > limit]
+    if slow:
+        pytest.fail(f"more than {limit:.0f} round trips: {', '.join(slow)}\n{shown}", pytrace=False)
+
+
+def test_root_waits_for_few_of_its_own_files(site):
+    """Otherwise twice as much would be no bound."""
+    root = site.baseline(ROOT, OWN_FILES)
+    shown = table("root", root, root)
+    print(f"\n{shown}")
+    check_few_round_trips(root, FILES / 4, shown)
+
+
+@pytest.mark.parametrize("name", CONDITIONS)
+def test_own_files(site, name):
+    compare(site, name, CONDITIONS[name], BASELINES.get(name, ROOT), OWN_FILES)
+
+
+@pytest.mark.parametrize("name", ["home", "default_acl", "snapshots"])
+def test_files_of_another_machine(site, name):
+    counts, shown = compare(site, name, CONDITIONS[name], replace(ROOT, is_made_elsewhere=True), OTHERS_FILES)
+    check_few_round_trips(counts, FILES * OTHERS_ROUND_TRIPS_PER_FILE, shown)
