@@ -97,6 +97,20 @@ def test_a_hard_link_needs_access_to_the_file(cluster):
     cluster.dfs(*user, "ln", "/file", "/tenant/link")
 
 
+def test_a_user_sees_only_the_names_in_a_directory_without_search_permission(cluster):
+    names = [str(number) for number in range(300)]
+    directory = cluster.mount("admin") / "tenant/sub"
+    for name in names:
+        (directory / name).touch()
+    directory.chmod(0o744)
+
+    user = identity(cluster, "user", "--user", "1000:1000")
+    directory = cluster.mount(options=f"credential={user[1]}") / "tenant/sub"
+    assert sorted(os.listdir(directory)) == sorted(names)
+    with pytest.raises(PermissionError):
+        (directory / "0").stat()
+
+
 def test_history_with_too_much_redundancy_blocks_no_drain(sandbox):
     cluster = Cluster(sandbox, 1, 3, {"replicas": 2, "session_ttl_s": 7, "compact_after_s": 1}).up()
     text = "x" * MIB

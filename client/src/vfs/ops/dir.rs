@@ -101,6 +101,13 @@ impl Client {
         Ok((page, edition))
     }
 
+    /// Whether the master reports inodes as missing that are in a directory without search permission, as it
+    /// does to a user identity.
+    #[must_use]
+    pub fn needs_search_permission(&self) -> bool {
+        self.inner.session.user().is_some()
+    }
+
     /// The edition of a directory, if its cached listing is valid and the kernel's permission check suffices
     /// (no root squashing).
     #[must_use]

@@ -296,6 +296,11 @@ impl MountState {
     /// Fetches the attributes missing from the next entries, as when the reader may list the directory but
     /// not search it. The kernel requires attributes with each entry, and enforces access itself.
     async fn fetch_missing_attrs(&self, page: &mut Page) -> FsResult<()> {
+        // The entries would seem to be gone. They are listed as bare entries instead.
+        if self.client.needs_search_permission() {
+            return Ok(());
+        }
+
         let next = page.next;
         if page.entries.iter().skip(next).take(REPLY_MAX).all(|entry| entry.attr.is_some()) {
             return Ok(());
