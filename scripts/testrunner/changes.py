@@ -96,7 +96,7 @@ RULES: dict[str, list[str]] = {
     "tests/cluster/lib.sh": ["cluster", "posix"],
     "tests/fixtures/*": ["compatibility", "unit/master"],
     "tests/harness/*": ["commands/files", "mount/names", "faults/gateways"],
-    "tests/model/*": ["posix/model"],
+    "tests/model/*": ["posix/model", "everyday/model"],
     "tests/sim/*": ["sim"],
 }
 

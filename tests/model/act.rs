@@ -1,13 +1,16 @@
 //! One process of the test: carries out steps, each in both trees, and says what came of them.
 
-use super::op::{Op, SLOTS, Time};
+use super::op::{ACCESS_ACL, DEFAULT_ACL, Op, SLOTS, Time};
+use super::rights::Rights;
+use super::tree;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::ffi::CString;
 use std::io::{self, BufRead, Write as _};
 use std::os::fd::RawFd;
 
 /// What a system call gave.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outcome {
     /// 0: none.
     pub errno: i32,
@@ -107,23 +110,23 @@ fn acl_bytes(entries: &[(u16, u16, u32)]) -> Vec<u8> {
 }
 
 fn acl_name(default: bool) -> CString {
-    bytes(if default { "system.posix_acl_default" } else { "system.posix_acl_access" })
+    bytes(if default { DEFAULT_ACL } else { ACCESS_ACL })
 }
 
 /// One tree as this process has it open.
-struct Side {
-    root: RawFd,
+pub struct Side {
+    pub root: RawFd,
     slots: [Option<RawFd>; SLOTS],
 }
 
 /// Reads steps from standard input until it ends; answers each with its outcomes in the trees open as
 /// `roots`.
-pub fn run(roots: [RawFd; 2]) {
+pub fn run(roots: [RawFd; 2], rights: &Rights) {
     let mut sides = roots.map(|root| Side { root, slots: [None; SLOTS] });
     let mut answers = io::stdout().lock();
     for line in io::stdin().lock().lines() {
         let op: Op = serde_json::from_str(&line.expect("a line")).expect("a step");
-        let outcomes: Vec<Outcome> = sides.iter_mut().map(|side| side.step(&op)).collect();
+        let outcomes = rights.step(&mut sides, &op);
         serde_json::to_writer(&mut answers, &outcomes).expect("the driver listens");
         answers.write_all(b"\n").expect("the driver listens");
         answers.flush().expect("the driver listens");
@@ -131,11 +134,11 @@ pub fn run(roots: [RawFd; 2]) {
 }
 
 impl Side {
-    fn fd(&self, slot: usize) -> RawFd {
+    pub fn fd(&self, slot: usize) -> RawFd {
         self.slots[slot].unwrap_or(-1)
     }
 
-    fn step(&mut self, op: &Op) -> Outcome {
+    pub fn step(&mut self, op: &Op) -> Outcome {
         // SAFETY: only a number is passed.
         if unsafe { libc::fchdir(self.root) } != 0 {
             return Outcome { errno: errno(), value: -2, data: Vec::new(), files: Vec::new() };
@@ -388,6 +391,18 @@ impl Side {
                     libc::umask(*mask);
                     0
                 }
+                Op::Inspect { path } => {
+                    let Ok(stat) = lstat_at(self.root, path) else { return -1 };
+                    data.push(format!("{:?}", seen(None, &stat)));
+                    data.extend(tree::xattrs(path, &[ACCESS_ACL, DEFAULT_ACL]));
+                    0
+                }
+                Op::Walk => {
+                    let mut all = BTreeMap::new();
+                    tree::walk(self.root, ".", &mut all);
+                    data.extend(all.iter().map(|(path, object)| format!("{path}: {object}")));
+                    0
+                }
             }
         }
     }
@@ -401,6 +416,7 @@ impl Side {
                 return -1;
             }
 
+            *libc::__errno_location() = 0;
             loop {
                 let entry = libc::readdir(dir);
                 if entry.is_null() {
@@ -410,8 +426,11 @@ impl Side {
                 data.push(format!("{} {:?}", (*entry).d_type, name));
             }
 
+            let error = errno();
             data.sort();
-            i64::from(libc::closedir(dir))
+            libc::closedir(dir);
+            *libc::__errno_location() = error;
+            -i64::from(error != 0)
         }
     }
 

@@ -4,21 +4,26 @@
 //! their times moved, and the bytes of files. Every few hundred steps the whole trees are.
 //!
 //! `dfs-model --mount DIR --reference DIR [--operations N] [--seed N]`, as root. Both directories must be
-//! empty.
+//! empty. With `--other-mount DIR [--identity machine|squashed|user]` it runs the test of [`users`] instead.
 
 mod act;
 mod op;
+mod process;
+mod rights;
+mod tree;
+mod users;
 
-use act::{Outcome, Seen, bytes, digest, lstat_at, seen};
-use op::{Op, draw};
+use act::lstat_at;
+use op::{Op, draw, parent};
+use process::Actor;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use rights::{Rights, User};
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
-use std::io::{BufRead, BufReader, Write};
-use std::os::fd::{AsRawFd, RawFd};
-use std::os::unix::process::CommandExt;
-use std::process::{Child, ChildStdin, ChildStdout, Command, ExitCode, Stdio};
+use std::os::fd::AsRawFd;
+use std::process::ExitCode;
+use tree::{compare_trees, look};
 
 /// Users of the processes: uid, gid, supplementary groups.
 const USERS: [(u32, u32, &[u32]); 5] = [
@@ -34,6 +39,9 @@ const WHOLE: u64 = 500;
 struct Arguments {
     mount: String,
     reference: String,
+    /// The directory of `mount`, on a second mount.
+    other_mount: Option<String>,
+    identity: users::Identity,
     operations: u64,
     seed: u64,
 }
@@ -55,160 +63,14 @@ fn arguments() -> Result<Arguments, String> {
         seed: number(&mut found, "--seed", 1)?,
         mount: found.remove("--mount").ok_or("--mount is missing")?,
         reference: found.remove("--reference").ok_or("--reference is missing")?,
+        other_mount: found.remove("--other-mount"),
+        identity: found.remove("--identity").as_deref().unwrap_or("machine").parse()?,
     };
 
     match found.pop_first() {
         None => Ok(arguments),
         Some((name, _)) => Err(format!("{name} is unknown")),
     }
-}
-
-/// A process that carries out steps.
-struct Actor {
-    process: Child,
-    steps: ChildStdin,
-    outcomes: BufReader<ChildStdout>,
-}
-
-impl Actor {
-    fn start(roots: &[File; 2], (uid, gid, groups): (u32, u32, &'static [u32])) -> std::io::Result<Self> {
-        let mut command = Command::new(std::env::current_exe()?);
-        command.arg("actor").args(roots.iter().map(|root| root.as_raw_fd().to_string()));
-        command.stdin(Stdio::piped()).stdout(Stdio::piped());
-
-        let kept = roots.each_ref().map(AsRawFd::as_raw_fd);
-        // SAFETY: only system calls that are allowed between fork and exec, and no memory is taken.
-        unsafe {
-            command.pre_exec(move || {
-                for fd in kept {
-                    if libc::fcntl(fd, libc::F_SETFD, 0) != 0 {
-                        return Err(std::io::Error::last_os_error());
-                    }
-                }
-                let all = libc::setgroups(groups.len(), groups.as_ptr()) == 0
-                    && libc::setgid(gid) == 0
-                    && libc::setuid(uid) == 0;
-                if all { Ok(()) } else { Err(std::io::Error::last_os_error()) }
-            });
-        }
-
-        let mut process = command.spawn()?;
-        let steps = process.stdin.take().expect("piped");
-        let outcomes = BufReader::new(process.stdout.take().expect("piped"));
-        Ok(Self { process, steps, outcomes })
-    }
-
-    fn step(&mut self, op: &Op) -> std::io::Result<[Outcome; 2]> {
-        let mut line = serde_json::to_string(op)?;
-        line.push('\n');
-        self.steps.write_all(line.as_bytes())?;
-        line.clear();
-        self.outcomes.read_line(&mut line)?;
-        Ok(serde_json::from_str(&line)?)
-    }
-}
-
-/// The directory that holds a path's last name.
-fn parent(path: &str) -> &str {
-    path.trim_end_matches('/').rsplit_once('/').map_or(".", |(parent, _)| parent)
-}
-
-/// An object in one tree, as root sees it.
-#[derive(Debug, PartialEq, Eq)]
-enum Object {
-    Missing(i32),
-    There { seen: Seen, bytes: Option<String> },
-}
-
-fn read_all(root: RawFd, path: &str) -> Option<String> {
-    let path = bytes(path);
-    // SAFETY: the path ends with a zero; the descriptor becomes the file's, which closes it.
-    let mut file = unsafe {
-        let fd = libc::openat(root, path.as_ptr(), libc::O_RDONLY | libc::O_NOATIME | libc::O_CLOEXEC);
-        (fd >= 0).then(|| <File as std::os::fd::FromRawFd>::from_raw_fd(fd))?
-    };
-    let mut all = Vec::new();
-    match std::io::Read::read_to_end(&mut file, &mut all) {
-        Ok(_) => Some(digest(&all)),
-        Err(error) => Some(error.to_string()),
-    }
-}
-
-fn look(root: RawFd, path: &str, before: Option<&libc::stat>) -> Object {
-    match lstat_at(root, path) {
-        Err(errno) => Object::Missing(errno),
-        Ok(stat) => {
-            let is_file = stat.st_mode & libc::S_IFMT == libc::S_IFREG;
-            let bytes = if is_file { read_all(root, path) } else { None };
-            Object::There { seen: seen(before, &stat), bytes }
-        }
-    }
-}
-
-/// What `path` and everything below it is, by name.
-fn walk(root: RawFd, path: &str, all: &mut BTreeMap<String, String>) {
-    let Ok(stat) = lstat_at(root, path) else {
-        all.insert(path.to_owned(), "missing".to_owned());
-        return;
-    };
-
-    let object = look(root, path, None);
-    let proc_path = format!("/proc/self/fd/{root}/{path}");
-    let mut xattrs = Vec::new();
-    let kind = stat.st_mode & libc::S_IFMT;
-    if kind != libc::S_IFLNK && path.is_ascii() {
-        for name in ["user.a", "user.b", "trusted.t", "system.posix_acl_access", "system.posix_acl_default"] {
-            let mut value = vec![0_u8; 1024];
-            let path = bytes(&proc_path);
-            let name_bytes = bytes(name);
-            // SAFETY: both strings end with a zero, the buffer is as long as it says.
-            let n = unsafe {
-                libc::lgetxattr(path.as_ptr(), name_bytes.as_ptr(), value.as_mut_ptr().cast(), value.len())
-            };
-            if let Ok(n) = usize::try_from(n) {
-                xattrs.push(format!("{name}={}", digest(&value[..n])));
-            }
-        }
-    }
-
-    all.insert(path.to_owned(), format!("{object:?} {xattrs:?}"));
-    if kind == libc::S_IFDIR {
-        let names = std::fs::read_dir(&proc_path).map(|names| {
-            names
-                .filter_map(Result::ok)
-                .map(|entry| {
-                    std::os::unix::ffi::OsStrExt::as_bytes(entry.file_name().as_os_str())
-                        .iter()
-                        .map(|byte| char::from(*byte))
-                        .collect::<String>()
-                })
-                .collect::<Vec<_>>()
-        });
-
-        for name in names.unwrap_or_default() {
-            walk(root, &format!("{path}/{name}"), all);
-        }
-    }
-}
-
-/// Says where two trees differ.
-fn compare_trees(roots: &[File; 2]) -> Result<(), String> {
-    let [ours, theirs] = roots.each_ref().map(|root| {
-        let mut all = BTreeMap::new();
-        walk(root.as_raw_fd(), ".", &mut all);
-        all
-    });
-
-    for path in ours.keys().chain(theirs.keys()) {
-        if ours.get(path) != theirs.get(path) {
-            return Err(format!(
-                "{path}\n  dfs       {:?}\n  reference {:?}",
-                ours.get(path),
-                theirs.get(path)
-            ));
-        }
-    }
-    Ok(())
 }
 
 /// One step in both trees, and everything that it may have touched.
@@ -257,8 +119,12 @@ fn run(arguments: &Arguments) -> Result<(), String> {
     }
 
     let mut actors = Vec::new();
-    for user in USERS {
-        actors.push(Actor::start(&roots, user).map_err(|error| format!("starting a process: {error}"))?);
+    for (uid, gid, groups) in USERS {
+        let user = User { uid, gid, groups: groups.to_vec() };
+        actors.push(
+            Actor::start(&roots, user, &Rights::default())
+                .map_err(|error| format!("starting a process: {error}"))?,
+        );
     }
 
     let mut rng = StdRng::seed_from_u64(arguments.seed);
@@ -287,9 +153,8 @@ fn run(arguments: &Arguments) -> Result<(), String> {
         worked += 1;
     }
 
-    for mut actor in actors {
-        drop(actor.steps);
-        actor.process.wait().map_err(|error| error.to_string())?;
+    for actor in actors {
+        actor.finish().map_err(|error| error.to_string())?;
     }
     println!("seed {}: {worked} operations, no difference", arguments.seed);
     Ok(())
@@ -299,10 +164,17 @@ fn main() -> ExitCode {
     let mut arguments_given = std::env::args().skip(1);
     if arguments_given.next().as_deref() == Some("actor") {
         let mut root = || arguments_given.next().and_then(|fd| fd.parse().ok()).expect("a descriptor");
-        act::run([root(), root()]);
+        let roots = [root(), root()];
+        let rights = serde_json::from_str(&arguments_given.next().expect("rights")).expect("rights");
+        act::run(roots, &rights);
         return ExitCode::SUCCESS;
     }
-    match arguments().and_then(|arguments| run(&arguments)) {
+
+    let result = arguments().and_then(|arguments| match &arguments.other_mount {
+        Some(other_mount) => users::run(&arguments, other_mount),
+        None => run(&arguments),
+    });
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("dfs-model: {error}");

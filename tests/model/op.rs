@@ -9,8 +9,16 @@ pub const SLOTS: usize = 6;
 /// No file grows beyond this, so that all of it can be compared after each step.
 const SIZE_MAX: u64 = 192 << 10;
 
+pub const ACCESS_ACL: &str = "system.posix_acl_access";
+pub const DEFAULT_ACL: &str = "system.posix_acl_default";
+
 /// A path below the root, each byte as the character of that number: names need not be UTF-8.
 pub type Path = String;
+
+/// The directory that holds a path's last name.
+pub fn parent(path: &str) -> &str {
+    path.trim_end_matches('/').rsplit_once('/').map_or(".", |(parent, _)| parent)
+}
 
 /// A time for utimensat.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -64,6 +72,10 @@ pub enum Op {
     GetLock { slot: usize, kind: i16, start: i64, length: i64 },
     Flock { slot: usize, how: i32 },
     Umask { mask: u32 },
+    // Reads the attributes and ACLs of one object.
+    Inspect { path: Path },
+    // Reads all that the process can reach.
+    Walk,
 }
 
 impl Op {
@@ -78,6 +90,7 @@ impl Op {
             | Self::Readlink { path }
             | Self::Unlink { path }
             | Self::Readdir { path }
+            | Self::Inspect { path }
             | Self::Open { path, .. }
             | Self::Access { path, .. }
             | Self::Chmod { path, .. }
@@ -92,6 +105,47 @@ impl Op {
             | Self::RemoveAcl { path, .. } => vec![path],
             _ => Vec::new(),
         }
+    }
+
+    /// The objects that the kernel resolves for it, and passes to the file system by inode number.
+    pub fn resolved(&self) -> Vec<&str> {
+        match self {
+            Self::Link { from, to, .. } => vec![from, parent(to)],
+            _ if self.changes_names() => self.paths().into_iter().map(|path| parent(path)).collect(),
+            _ => self.paths().into_iter().map(String::as_str).collect(),
+        }
+    }
+
+    /// Whether it is sure to have added or removed a name if it succeeds.
+    pub fn changes_names(&self) -> bool {
+        match self {
+            Self::Open { flags, .. } => flags & libc::O_EXCL != 0,
+            Self::Mkdir { .. }
+            | Self::Rmdir { .. }
+            | Self::Mknod { .. }
+            | Self::Symlink { .. }
+            | Self::Link { .. }
+            | Self::Unlink { .. }
+            | Self::Rename { .. } => true,
+            _ => false,
+        }
+    }
+
+    /// Whether it sets a mode, an owner, a time or an xattr.
+    pub fn changes_attributes(&self) -> bool {
+        matches!(
+            self,
+            Self::Chmod { .. }
+                | Self::Fchmod { .. }
+                | Self::Chown { .. }
+                | Self::Fchown { .. }
+                | Self::Utimens { .. }
+                | Self::Futimens { .. }
+                | Self::SetXattr { .. }
+                | Self::RemoveXattr { .. }
+                | Self::SetAcl { .. }
+                | Self::RemoveAcl { .. }
+        )
     }
 
     /// The open files that it uses.
@@ -179,7 +233,7 @@ fn id(rng: &mut StdRng) -> u32 {
     [u32::MAX, 0, 1001, 1002, 1003, 2001, 2002][rng.random_range(0..7)]
 }
 
-fn time(rng: &mut StdRng) -> Time {
+pub fn time(rng: &mut StdRng) -> Time {
     match rng.random_range(0..6) {
         0 | 1 => Time::Now,
         2 => Time::Omit,

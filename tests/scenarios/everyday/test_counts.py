@@ -15,8 +15,8 @@ from dataclasses import dataclass, replace
 import pytest
 
 from harness.basics import run
-from harness.loopback import Cluster
 
+from .secure_cluster import SecureCluster
 from .waits import Collector
 from .work import FILES, OTHERS_FILES, OWN_FILES, describe, make_source
 
@@ -89,23 +89,11 @@ def shell(command, directory, source="", uid=0, groups=()):
     run("sh", "-ec", f"cd {directory}; {command}", env=variables, cwd="/", user=uid, group=uid, extra_groups=groups)
 
 
-def secure_cluster(sandbox):
-    """Like an installed one, it requires authentication."""
-    cluster = Cluster(sandbox, 1, 1, {"replicas": 1, "authentication": "required"})
-    for role in ("admin", "chunkd"):
-        cluster.run("dfs-master", "credential", role, "--role", role, "--config", cluster.config("master-1"), "--out", cluster.home / role)
-
-    cluster.configure("chunkd-1", {"authentication": "required", "credential": cluster.home / "chunkd", "cluster_key_file": None})
-    cluster.environment["DFS_CREDENTIAL"] = str(cluster.home / "admin")
-    cluster.variables["chunkd-1"] = {"DFS_CREDENTIAL": cluster.home / "chunkd"}
-    return cluster.up()
-
-
 class Site:
     """A cluster, and the mount of its administrator. Each measurement gets a new mount and a new directory."""
 
     def __init__(self, sandbox):
-        self.cluster = secure_cluster(sandbox)
+        self.cluster = SecureCluster(sandbox).up()
         self.other = self.cluster.mount("other")
         self.names = (f"run-{number}" for number in itertools.count())
         self.baselines = {}
@@ -119,18 +107,15 @@ class Site:
 
     @contextlib.contextmanager
     def traced_mount(self, name, condition):
-        credential = self.cluster.home / f"{name}.credential"
-        self.cluster.dfs("access", "create", name, *condition.identity.format(f"/{name}").split(), "--out", credential)
-
         with contextlib.closing(Collector()) as collector:
             self.cluster.variables[name] = collector.variables
-            mount = self.cluster.mount(name, options=f"{condition.options},credential={credential}")
+            mount = self.cluster.mount_with_identity(name, condition.identity.format(f"/{name}"), condition.options)
             try:
                 yield mount, collector
                 assert self.cluster.metric(name, "dfs_dropped_spans_total") == 0
             finally:
                 self.cluster.stop(name)
-        assert "failed after it was acknowledged" not in self.cluster.log(name)
+        self.cluster.check_no_deferred_error(name)
 
     def prepare(self, directory, condition, work):
         directory.mkdir(parents=True)
