@@ -72,6 +72,8 @@ pub(crate) struct OpTracker {
     /// The last change of permissions, and the last that gives the inode another owner.
     rights_changed: HashMap<u64, QueuePosition>,
     owner_changed: HashMap<u64, QueuePosition>,
+    /// The last operation of a user identity that needs to search the directory.
+    searched: HashMap<u64, QueuePosition>,
     /// The last open, and the last change of permissions, of any inode.
     last_open: Option<QueuePosition>,
     last_rights_change: Option<QueuePosition>,
@@ -193,9 +195,14 @@ impl OpTracker {
         self.last_rights_change.is_some_and(|place| !self.is_over(Barrier::All(place)))
     }
 
-    /// Whether an open of any file may be unanswered.
-    pub fn is_opening_any(&self) -> bool {
-        self.last_open.is_some_and(|place| !self.is_over(Barrier::All(place)))
+    /// Records that an operation needs search permission on these directories.
+    pub fn relies_on_path(&mut self, place: QueuePosition, dirs: &[InodeNo]) {
+        self.searched.extend(dirs.iter().map(|dir| (dir.get(), place)));
+    }
+
+    /// The barrier for such operations below a directory, and for all opens.
+    pub fn through(&self, dir: u64) -> Barrier {
+        self.last(&self.searched, [dir]).max(self.last_open.map_or(Barrier::Nothing, Barrier::All))
     }
 
     /// Records that an operation keeps a version of a file.
@@ -236,6 +243,7 @@ impl OpTracker {
             &mut self.versioned,
             &mut self.rights_changed,
             &mut self.owner_changed,
+            &mut self.searched,
         ]
         .into_iter()
     }
@@ -267,11 +275,6 @@ impl OpTracker {
     /// The barrier for all unanswered operations.
     pub fn all(&self) -> Barrier {
         self.unanswered.last().map_or(Barrier::Nothing, |place| Barrier::All(*place))
-    }
-
-    /// The same for those that rely on leases of this session.
-    pub fn all_own(&self) -> Barrier {
-        self.unanswered.last().map_or(Barrier::Nothing, |place| Barrier::Own(*place))
     }
 
     /// Whether an unanswered operation touches an inode.

@@ -18,13 +18,8 @@ const NAMES_MAX: usize = 1024;
 /// Longer values are set synchronously, because many operations may be queued in memory.
 const VALUE_MAX: usize = 4096;
 
-/// An inode's xattr names.
-struct Names {
-    /// The lease term in which they are valid.
-    term: LeaseTerm,
-    names: BTreeSet<Bytes>,
-    relies_on_owner: bool,
-}
+/// An inode's xattr names, and the lease term in which they are valid.
+type Names = (LeaseTerm, BTreeSet<Bytes>);
 
 /// The complete xattr names of recently changed inodes.
 pub(crate) struct KnownXattrs(Mutex<LruCache<InodeNo, Names>>);
@@ -48,11 +43,11 @@ impl KnownXattrs {
         let ino = InodeNo(attr.ino);
         let mut inodes = self.0.lock();
         if attr.bare {
-            inodes.put(ino, Names { term, names: BTreeSet::new(), relies_on_owner: false });
+            inodes.put(ino, (term, BTreeSet::new()));
         }
 
-        let known = inodes.get_mut(&ino).filter(|known| known.term == term);
-        let names = &mut known.ok_or(WaitCause::NotCached)?.names;
+        let (_, names) =
+            inodes.get_mut(&ino).filter(|(since, _)| *since == term).ok_or(WaitCause::NotCached)?;
         match change {
             mutation::Op::SetXattr(set) if set.value.len() <= VALUE_MAX => {
                 let is_there = names.contains(&set.name);
@@ -74,18 +69,6 @@ impl KnownXattrs {
             }
             _ => Err(WaitCause::Operation),
         }
-    }
-
-    /// Records that a change which waits for the file's data needs the owner's permission to write.
-    pub fn rely_on_owner(&self, ino: InodeNo) {
-        if let Some(known) = self.0.lock().peek_mut(&ino) {
-            known.relies_on_owner = true;
-        }
-    }
-
-    /// Whether there has been such a change.
-    pub fn relies_on_owner(&self, ino: InodeNo) -> bool {
-        self.0.lock().peek(&ino).is_some_and(|known| known.relies_on_owner)
     }
 
     /// Invalidates an inode's names, because its xattrs were changed another way.

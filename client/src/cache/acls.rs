@@ -77,9 +77,8 @@ impl Cache {
         }
     }
 
-    /// Caches the ACLs that a local change gives an inode under this client's write lease. Call it after the
-    /// attributes are cached.
-    pub fn apply_local_acls(&self, ino: InodeNo, acls: Acls) {
+    /// Caches the ACLs that a new inode inherits under this client's write lease.
+    pub fn inherit_acls(&self, ino: InodeNo, acls: Acls) {
         if let Some(term) = self.leases.term(ino) {
             self.acls.lock().put(ino, term, acls);
         }

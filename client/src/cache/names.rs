@@ -167,6 +167,12 @@ impl Cache {
         }
     }
 
+    /// Whether cached listings are in the master's order.
+    #[must_use]
+    pub fn has_hash_key(&self) -> bool {
+        self.entries().hash_key.is_some()
+    }
+
     /// A recently listed or changed directory that has an entry for this inode.
     #[must_use]
     pub fn home_of(&self, ino: InodeNo) -> Option<InodeNo> {

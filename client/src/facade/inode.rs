@@ -5,7 +5,7 @@ use super::{File, FileSystem, to_completion};
 use crate::OpenFlags;
 use bytes::Bytes;
 use dfs_proto::limits::{DIR_PAGE_MAX, NAME_MAX};
-use dfs_proto::posix::acl::{self, Acl, Verdict};
+use dfs_proto::posix::acl::{self, Acl};
 use dfs_proto::quota::Account;
 use dfs_proto::v1::tree_query::Topic;
 use dfs_proto::v1::{Attr, DirPage, ErrorCode, FsStats, Kind, Quota, SetAttr, TreeReport, tree_change};
@@ -141,19 +141,9 @@ impl Inode {
     /// Unlike a refused attempt, a no is not audited and raises no alert.
     pub async fn permits(&self, wanted: u32) -> FsResult<bool> {
         let user = self.fs.client.taken_for(&self.fs.cred);
-        let Attr { uid, mode, has_acl, .. } = self.attr;
-        let is_exempt = user.is_root() || user.uid == uid;
-
-        // As in Linux, an ACL with an empty mask is ignored.
-        if has_acl
-            && !is_exempt
-            && mode & 0o070 != 0
-            && let Some(stored) = self.xattr(acl::ACCESS).await?
-            && let Some(list) = Acl::parse(&stored)?
-        {
-            return Ok(matches!(list.check(&user, &self.attr, wanted), Verdict::Granted));
-        }
-        Ok(super::path::mode_grants(&self.attr, &user, wanted))
+        let stored = if self.attr.consults_acl(&user) { self.xattr(acl::ACCESS).await? } else { None };
+        let list = Acl::parse(&stored.unwrap_or_default())?;
+        Ok(self.attr.permits(&user, wanted, list.as_ref()))
     }
 
     /// A stored extended attribute.

@@ -71,29 +71,14 @@ impl FileSystem {
     /// Checks that `dir` is a directory on which the user has a permission.
     ///
     /// All users share the client's caches, and a cache hit checks nothing, so this must precede every lookup
-    /// and listing. The mode bits can grant the permission locally; the master evaluates ACLs and decides
-    /// every denial.
+    /// and listing. The master decides every denial.
     pub(super) async fn require(&self, dir: &Attr, permission: u32) -> FsResult<()> {
         directory(dir)?;
-        let user = self.client.taken_for(&self.cred);
-        let needs_acl = dir.has_acl && !user.is_root() && user.uid != dir.uid;
-        if !needs_acl && mode_grants(dir, &user, permission) {
+        if self.client.surely_allows(&self.cred, *dir, permission) {
             return Ok(());
         }
         self.client.access(&self.cred, InodeNo(dir.ino), permission).await
     }
-}
-
-/// Whether the mode alone gives a user these permissions.
-pub(super) fn mode_grants(attr: &Attr, user: &dfs_proto::v1::Cred, wanted: u32) -> bool {
-    let bits = if user.uid == attr.uid {
-        attr.mode >> 6
-    } else if user.in_group(attr.gid) {
-        attr.mode >> 3
-    } else {
-        attr.mode
-    };
-    user.is_root() || bits & wanted == wanted
 }
 
 /// Repeats `attempt` while it fails because it raced with another client, at most [`ATTEMPTS`] times in all.

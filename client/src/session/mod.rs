@@ -20,6 +20,7 @@ mod handles;
 mod leader_discovery;
 mod master_clock;
 mod monitoring;
+mod paths;
 mod reclaim;
 mod reconnect;
 mod requests;
@@ -309,11 +310,6 @@ impl Session {
         self.shared.state().endangers_open(ino.get(), owner)
     }
 
-    /// Whether an asynchronous open of any file may be unanswered.
-    pub(crate) fn is_opening_any(&self) -> bool {
-        self.shared.state().async_meta.tracker.is_opening_any()
-    }
-
     /// Whether an asynchronous request for a version of a file is unanswered.
     pub(crate) fn is_keeping_version(&self, ino: InodeNo) -> bool {
         self.shared.state().async_meta.tracker.is_keeping_version(ino.get())
@@ -529,12 +525,6 @@ impl Session {
     /// When the session is broken.
     pub async fn leased_changes_made(&self, ino: InodeNo) -> FsResult<()> {
         self.shared.catch_up(|state| state.async_meta.tracker.leased(ino.get()), None).await
-    }
-
-    /// The same for all that have been acknowledged so far.
-    pub(crate) async fn all_leased_changes_made(&self) -> FsResult<()> {
-        let barrier = self.shared.state().async_meta.tracker.all_own();
-        self.shared.catch_up(|_| barrier, None).await
     }
 
     /// As [`Master::mutate`], and what may be cached of the answer.

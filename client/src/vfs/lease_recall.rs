@@ -194,9 +194,8 @@ impl ClientState {
             tracing::debug!(%ino, %error, "the session ended before a lease was returned");
         }
 
-        // A user identity's operations rely on its permission to search all directories above them.
-        if self.session.user().is_some() && term.is_some() && keep.is_none() && self.is_known_dir(ino) {
-            let _session_ended = self.session.all_leased_changes_made().await;
+        if term.is_some() && keep.is_none() && self.is_known_dir(ino) {
+            Box::pin(self.settle_paths_through(ino)).await;
         }
 
         // Invalidate pages first: the kernel writes back dirty pages of shared mappings, which are buffered

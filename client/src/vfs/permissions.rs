@@ -11,6 +11,10 @@ use dfs_proto::posix::acl;
 use dfs_proto::posix::permissions::Permissions;
 use dfs_proto::v1::{self, Attr, Cred, Kind, WaitCause, answer, query};
 use std::borrow::Cow;
+use std::time::Duration;
+
+/// Operations that wait for stalled chunk daemons must not hold up everybody who changes a directory above them.
+const PATH_WAIT: Duration = Duration::from_millis(500);
 
 /// Why a path from the root is not certain.
 enum Unreached {
@@ -31,6 +35,11 @@ impl Client {
     #[must_use]
     pub fn accepts_capabilities(&self) -> bool {
         !self.inner.session.squashes_root()
+    }
+
+    /// Whether the cached ACLs and the mode certainly give a caller these permissions.
+    pub(crate) fn surely_allows(&self, cred: &Cred, attr: Attr, mask: u32) -> bool {
+        self.inner.cache.with_acls(attr).allows(&self.inner.effective(cred), mask)
     }
 
     /// A program is about to use the inode of this name, which a cache above the client may have resolved.
@@ -83,15 +92,15 @@ impl ClientState {
     }
 
     /// Checks the path to an inode, as the leader does for a user identity. `home`: a directory that has an
-    /// entry for a file.
+    /// entry for a file. Returns the directories that it has checked.
     pub(super) fn check_path(
         &self,
         attr: &Attr,
         home: impl FnOnce() -> Option<InodeNo>,
-    ) -> Result<(), WaitCause> {
-        let Some(user) = self.session.user() else { return Ok(()) };
+    ) -> Result<Vec<InodeNo>, WaitCause> {
+        let Some(user) = self.session.user() else { return Ok(Vec::new()) };
         let dir = match attr.kind() {
-            _ if InodeNo(attr.ino) == InodeNo::ROOT => return Ok(()),
+            _ if InodeNo(attr.ino) == InodeNo::ROOT => return Ok(Vec::new()),
             Kind::Dir => InodeNo(attr.parent),
             _ => home().ok_or(WaitCause::NotCached)?,
         };
@@ -102,19 +111,31 @@ impl ClientState {
         })
     }
 
-    fn walk_up(&self, user: &Cred, mut dir: InodeNo) -> Result<(), Unreached> {
+    fn walk_up(&self, user: &Cred, mut dir: InodeNo) -> Result<Vec<InodeNo>, Unreached> {
+        let mut path = Vec::new();
         for _ in 0..=DEPTH_MAX {
+            path.push(dir);
             let cached = self.cache.attr(dir).map(|(attr, _)| attr).or_else(|| self.cache.permissions(dir));
             let known = self.cache.with_acls(cached.ok_or(Unreached::Unknown(dir))?);
             if !known.lets_search(user) {
                 return Err(if known.lacks_acls() { Unreached::Unknown(dir) } else { Unreached::Forbidden });
             }
             if dir == InodeNo::ROOT {
-                return Ok(());
+                return Ok(path);
             }
             dir = InodeNo(known.attr.parent);
         }
         Err(Unreached::Forbidden)
+    }
+
+    /// Call it before a user identity's lease on a directory is returned: another client may then take away
+    /// the permission to search it, which pending operations and delegated opens rely on.
+    pub(super) async fn settle_paths_through(&self, dir: InodeNo) {
+        if self.session.user().is_some() {
+            // An operation whose path has been checked is submitted by now.
+            drop(self.async_meta.order());
+            let _in_time = tokio::time::timeout(PATH_WAIT, self.session.settle_paths_through(dir)).await;
+        }
     }
 
     /// Caches what asynchronous operations in a write-leased directory need: its attributes and ACLs, and for

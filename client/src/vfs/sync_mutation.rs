@@ -3,7 +3,7 @@
 
 use super::ClientState;
 use crate::cache::{MutationGuard, Ticket, Touched};
-use dfs_proto::v1::{Cred, answer, mutation};
+use dfs_proto::v1::{Cred, Kind, answer, mutation};
 use dfs_proto::{FsResult, InodeNo};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -29,6 +29,12 @@ impl ClientState {
         change: mutation::Op,
         touched: Touched,
     ) -> (FinishedMutation, FsResult<answer::Body>) {
+        // The master checks the path of a user identity's open, which a change of a directory may close.
+        let may_be_dir = |ino| self.cache.last_attr(ino).is_none_or(|attr| attr.kind() == Kind::Dir);
+        if self.session.user().is_some() && change.describe().changes.is_some_and(may_be_dir) {
+            self.session.register_opens();
+        }
+
         let ticket = self.cache.ticket();
         let inos = touched.inos.clone();
         for (dir, _) in &touched.names {

@@ -29,10 +29,9 @@ pub fn names_of(op: &Op) -> Vec<(InodeNo, Bytes)> {
 pub fn shown_as_committed(request: &query::Op, answer: &Answer) -> Option<InodeNo> {
     let ino = match (request, answer.body.as_ref()?) {
         (query::Op::GetSlices(op), Body::Layout(_)) => op.ino,
-        // A client waits for the master when it adds an ACL or a capability.
-        (query::Op::GetXattr(op), Body::Failure(_))
-            if [CAPABILITY, acl::ACCESS, acl::DEFAULT].contains(&&op.name[..]) =>
-        {
+        // A client waits for the master when it adds an ACL or a capability, or changes a default ACL.
+        (query::Op::GetXattr(op), _) if op.name == acl::DEFAULT => return None,
+        (query::Op::GetXattr(op), Body::Failure(_)) if [CAPABILITY, acl::ACCESS].contains(&&op.name[..]) => {
             return None;
         }
         (query::Op::GetXattr(op), _) => op.ino,

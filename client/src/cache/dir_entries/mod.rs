@@ -85,7 +85,7 @@ impl Directory {
 pub struct DirEntries {
     /// The cluster's cookie hash key. Without it, only listings that fit in one page are served from here,
     /// in another order than the master's.
-    hash_key: Option<[u8; 16]>,
+    pub hash_key: Option<[u8; 16]>,
     dirs: LruCache<InodeNo, Directory>,
     weight: usize,
 }

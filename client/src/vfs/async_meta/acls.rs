@@ -1,13 +1,11 @@
 //! Asynchronous changes of ACLs, as `cp -a` makes them for each file.
 //!
-//! An access ACL that differs from the current one only in what the mode shows is a chmod, and so is one that
-//! says no more than a mode. Both can therefore go with a file's data. Adding an ACL always waits, which lets
-//! the leader tell other clients that an inode has none without asking the lease holder.
+//! A change of an ACL is durable when the call returns, unless it only expresses a mode. It is then a chmod,
+//! and can go with a file's data.
 
 use super::{OrWait, Order, require};
 use crate::vfs::ClientState;
-use dfs_proto::posix::acl::{Acl, Acls};
-use dfs_proto::posix::credentials::SET_GID;
+use dfs_proto::posix::acl::Acl;
 use dfs_proto::posix::permissions::Permissions;
 use dfs_proto::v1::{self, Attr, Cred, Kind, WaitCause, mutation};
 use dfs_proto::{FeatureLevel, InodeNo};
@@ -24,43 +22,40 @@ fn new_acl(change: &mutation::Op) -> OrWait<Option<Acl>> {
 }
 
 /// The change of mode that gives an inode this access ACL.
-fn as_chmod(cred: &Cred, inode: &Permissions, wanted: Option<&Acl>) -> OrWait<v1::SetAttr> {
+fn as_chmod(inode: &Permissions, wanted: &Acl) -> OrWait<v1::SetAttr> {
     let attr = &inode.attr;
-    let mode = attr.mode & !0o777 | wanted.map_or(attr.mode & 0o777, Acl::mode);
+    let mode = attr.mode & !0o777 | wanted.mode();
     let chmod = v1::SetAttr { ino: attr.ino, mode: Some(mode), ..v1::SetAttr::default() };
-
-    match wanted {
-        // A chmod would clear set-group-id, and a removal does not.
-        None if mode & SET_GID != 0 && !cred.in_group_or_capable(attr) => Err(WaitCause::Operation),
-        Some(wanted) if !wanted.is_minimal() => {
-            require(attr.has_acl, WaitCause::Operation)?;
-            let result = Permissions { attr: Attr { mode, ..*attr }, ..inode.clone() };
-            require(*result.access_acl().ok_or(WaitCause::NotCached)? == *wanted, WaitCause::Operation)?;
-            Ok(chmod)
-        }
-        _ => Ok(v1::SetAttr { removes_acl: attr.has_acl, ..chmod }),
+    if wanted.is_minimal() {
+        return Ok(v1::SetAttr { removes_acl: attr.has_acl, ..chmod });
     }
+
+    require(attr.has_acl, WaitCause::Operation)?;
+    let result = Permissions { attr: Attr { mode, ..*attr }, ..inode.clone() };
+    require(*result.access_acl().ok_or(WaitCause::NotCached)? == *wanted, WaitCause::Operation)?;
+    Ok(chmod)
 }
 
 impl ClientState {
-    /// Sets or removes an access ACL.
+    /// Sets an access ACL that only expresses a mode, or removes one that does not exist.
     pub(in crate::vfs) fn access_acl_async(
         &self,
         cred: &Cred,
         ino: InodeNo,
         change: &mutation::Op,
     ) -> OrWait<()> {
-        let (order, cred) = self.begin_async(cred)?;
-        let inode = self.owned_inode(&order, &cred, ino)?;
-        let wanted = new_acl(change)?;
-        if wanted.is_none() && !inode.attr.has_acl {
-            return Ok(());
-        }
+        let (mut order, cred) = self.begin_async(cred)?;
+        let inode = self.owned_inode(&mut order, &cred, ino)?;
+        let Some(wanted) = new_acl(change)? else {
+            return require(!inode.attr.has_acl, WaitCause::Operation);
+        };
 
-        let chmod = as_chmod(&cred, &inode, wanted.as_ref())?;
-        require(!chmod.removes_acl || self.session.level() >= FeatureLevel::V8, WaitCause::Operation)?;
+        // Only the inherited ACL of a new inode is removed so: nobody has relied on it yet.
+        let chmod = as_chmod(&inode, &wanted)?;
+        let may_remove = self.session.leases().is_unshared(ino) && self.session.level() >= FeatureLevel::V8;
+        require(!chmod.removes_acl || may_remove, WaitCause::Operation)?;
         if inode.attr.kind() == Kind::Dir {
-            return self.set_in_order(&order, &cred, &chmod).map(drop);
+            return self.set_in_order(&mut order, &cred, &chmod).map(drop);
         }
 
         // Another thread's write may be about to clear the other bits.
@@ -73,41 +68,27 @@ impl ClientState {
         }
     }
 
-    /// Replaces or removes a default ACL.
+    /// Sets the default ACL that a directory already has, which changes only its ctime, or removes one that does
+    /// not exist.
     pub(in crate::vfs) fn default_acl_async(
         &self,
         cred: &Cred,
         ino: InodeNo,
         change: &mutation::Op,
     ) -> OrWait<()> {
-        let (order, cred) = self.begin_async(cred)?;
-        let dir = self.owned_inode(&order, &cred, ino)?;
-        let default = new_acl(change)?;
-        let mut attr = dir.attr;
-        if default.is_none() && !attr.has_default_acl {
-            return Ok(());
-        }
+        let (mut order, cred) = self.begin_async(cred)?;
+        let dir = self.owned_inode(&mut order, &cred, ino)?;
+        let Some(wanted) = new_acl(change)? else {
+            return require(!dir.attr.has_default_acl, WaitCause::Operation);
+        };
 
-        // An earlier leader shows other clients the default ACL without asking the lease holder.
-        let is_replacement = attr.has_default_acl && attr.nlink > 0;
-        require(is_replacement && self.session.level() >= FeatureLevel::V8, WaitCause::Operation)?;
-        require(!dir.lacks_acls(), WaitCause::NotCached)?;
-        let acls = Acls { access: dir.access_acl().map(std::borrow::Cow::into_owned), default };
-        require(self.may_charge(&attr, acls.bytes() as u64), WaitCause::Quota)?;
-
-        let now = self.time_after(&[&attr]);
-        let made = v1::Behind { made: Some(now), ..v1::Behind::default() };
-        self.submit_async(&order, &cred, change.clone(), made, &attr, false)?;
-
-        attr.has_default_acl = acls.default.is_some();
-        attr.changed(now);
-        self.cache.apply_local(&attr);
-        self.cache.apply_local_acls(ino, acls);
-        Ok(())
+        require(dir.default_acl() == Some(&wanted), WaitCause::Operation)?;
+        self.set_in_order(&mut order, &cred, &v1::SetAttr { ino: ino.get(), ..v1::SetAttr::default() })
+            .map(drop)
     }
 
     /// A write-leased inode whose ACLs `cred` may certainly change.
-    fn owned_inode(&self, order: &Order<'_>, cred: &Cred, ino: InodeNo) -> OrWait<Permissions> {
+    fn owned_inode(&self, order: &mut Order<'_>, cred: &Cred, ino: InodeNo) -> OrWait<Permissions> {
         let attr = self.overlaid(self.write_leased_attr(ino)?);
         require(attr.kind() != Kind::Symlink, WaitCause::Operation)?;
         require(attr.flags == 0 && cred.owns_or_capable(&attr), WaitCause::Permission)?;

@@ -1,6 +1,6 @@
 //! Asynchronous changes of attributes and xattrs.
 
-use super::{Operand, OrWait, Order, require};
+use super::{Operand, OrWait, Order, Reliance, require};
 use crate::data::AttrSet;
 use crate::vfs::ClientState;
 use dfs_proto::InodeNo;
@@ -16,14 +16,14 @@ impl ClientState {
         let cred = &*self.effective(cred);
         let set = AttrSet::of(change, self.master.now())?;
 
-        // A delegated open or an xattr change either precedes this or sees the new rights.
+        // A delegated open or a follower either precedes this or sees the new rights.
         let order = set.changes_rights().then(|| self.async_meta.order());
         let (known, _) = self.cache.attr(ino)?;
         let shown = self.overlaid(known);
         let set = set.if_certain(cred, &shown)?;
-        if (set.changes_rights() && self.endangers_requests(set, &known, &shown))
-            || !self.may_give_away(&shown, change)
-        {
+        let is_unsafe =
+            order.as_ref().is_some_and(|order| self.endangers_requests(order, set, &known, &shown));
+        if is_unsafe || !self.may_give_away(&shown, change) {
             return None;
         }
 
@@ -42,34 +42,47 @@ impl ClientState {
 
     /// Whether new rights that go with a file's data could overtake an acknowledged request, and make the
     /// master refuse it.
-    fn endangers_requests(&self, set: AttrSet, known: &Attr, shown: &Attr) -> bool {
+    fn endangers_requests(&self, order: &Order<'_>, set: AttrSet, known: &Attr, shown: &Attr) -> bool {
         let ino = InodeNo(known.ino);
         let keeps_owner = known.uid == shown.uid && set.uid.is_none_or(|uid| uid == known.uid);
-        let owner_writes = keeps_owner && set.mode.is_none_or(|mode| mode & OWNER_WRITES != 0);
-        let endangers_follower = || self.cache.has_followers(ino) && self.xattrs.relies_on_owner(ino);
+        let suits_followers = match order.0.followers.get(&ino) {
+            None => true,
+            Some(Reliance::Owner) => keeps_owner,
+            Some(Reliance::OwnerWrites) => {
+                keeps_owner && set.mode.is_none_or(|mode| mode & OWNER_WRITES != 0)
+            }
+        };
 
-        self.session.endangers_open(ino, keeps_owner.then_some(known.uid))
-            || (!owner_writes && endangers_follower())
+        (!suits_followers && self.cache.has_followers(ino))
+            || self.session.endangers_open(ino, keeps_owner.then_some(known.uid))
     }
 
     /// Sets the mode, owner or times of an inode without uncommitted data, asynchronously.
     pub(in crate::vfs) fn set_async(&self, cred: &Cred, change: &v1::SetAttr) -> OrWait<Attr> {
-        let (order, cred) = self.begin_async(cred)?;
-        self.set_in_order(&order, &cred, change)
+        let (mut order, cred) = self.begin_async(cred)?;
+        self.set_in_order(&mut order, &cred, change)
     }
 
-    pub(super) fn set_in_order(&self, order: &Order<'_>, cred: &Cred, change: &v1::SetAttr) -> OrWait<Attr> {
-        let mut attr = self.clean_leased_attr(InodeNo(change.ino))?;
+    pub(super) fn set_in_order(
+        &self,
+        order: &mut Order<'_>,
+        cred: &Cred,
+        change: &v1::SetAttr,
+    ) -> OrWait<Attr> {
+        let attr = self.clean_leased_attr(InodeNo(change.ino))?;
         let now = self.time_after(&[&attr]);
         let set = AttrSet::of(change, now).ok_or(WaitCause::Operation)?;
         let set = set.if_certain(cred, &attr).ok_or(WaitCause::Permission)?;
         self.check_reachable(order, &attr)?;
         require(self.may_give_away(&attr, change), WaitCause::Quota)?;
 
-        // The master checks the path of a user identity's open, and does not order that with mutations.
-        let may_close_path =
-            self.session.user().is_some() && attr.kind() == Kind::Dir && set.changes_rights();
-        require(!may_close_path || !self.session.is_opening_any(), WaitCause::Order)?;
+        // The master checks the path of a user identity's open, so all opens must be registered first.
+        let mut result = attr;
+        set.show(&mut result);
+        let closes_path = self.session.user().is_some()
+            && attr.kind() == Kind::Dir
+            && !self.cache.with_acls(result).lets_search(cred);
+        require(!closes_path, WaitCause::Order)?;
 
         let made = v1::Behind { made: Some(now), ino: 0, replaced: 0, needs: 0 };
         let change = v1::SetAttr { ino: attr.ino, ..set.change() };
@@ -77,10 +90,9 @@ impl ClientState {
         if set.atime.is_some() {
             self.atimes.forget(InodeNo(attr.ino));
         }
-        set.show(&mut attr);
-        attr.changed(now);
-        self.cache.apply_local(&attr);
-        Ok(attr)
+        result.changed(now);
+        self.cache.apply_local(&result);
+        Ok(result)
     }
 
     /// Sets or removes an xattr other than an ACL asynchronously, ordered after the inode's written data.
@@ -91,7 +103,7 @@ impl ClientState {
         name: &[u8],
         change: &mutation::Op,
     ) -> OrWait<()> {
-        let (order, cred) = self.begin_async(cred)?;
+        let (mut order, cred) = self.begin_async(cred)?;
         let cred = &*cred;
         let Operand { attr, has_data } = self.operand(ino)?;
         if let mutation::Op::SetXattr(set) = change {
@@ -104,21 +116,17 @@ impl ClientState {
 
         let shown = self.cache.with_acls(self.overlaid(attr));
         require(shown.lets_label(cred, name), WaitCause::Permission)?;
-        self.check_reachable(&order, &attr)?;
+        self.check_reachable(&mut order, &attr)?;
 
         // A later chmod may reach the master first, together with the data. Only the owner's right is guarded.
-        let relies_on_owner = has_data && !cred.is_root();
         let owner_writes = cred.uid == shown.attr.uid && shown.attr.mode & OWNER_WRITES != 0;
-        require(!relies_on_owner || owner_writes, WaitCause::Data)?;
+        require(!has_data || cred.is_root() || owner_writes, WaitCause::Data)?;
 
         let term = self.session.leases().term(ino).ok_or(WaitCause::Lease)?;
         let now = self.time_after(&[&attr]);
         let made = v1::Behind { made: Some(now), ino: 0, replaced: 0, needs: 0 };
-        let submit = || self.submit_async(&order, cred, change.clone(), made, &attr, has_data);
+        let submit = || self.submit_async(&mut order, cred, change.clone(), made, &attr, has_data);
         let place = self.xattrs.change(&attr, term, change, submit)?;
-        if relies_on_owner {
-            self.xattrs.rely_on_owner(ino);
-        }
 
         self.cache.apply_local_after_data(&attr, has_data.then_some(place), |attr| {
             attr.bare = false;

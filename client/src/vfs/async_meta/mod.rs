@@ -48,6 +48,8 @@ use std::time::Duration;
 
 /// The maximum number of directories whose progress in leasing their entries is remembered.
 const TAKEN_MAX: usize = 4096;
+/// Above this many entries, those of answered followers are removed. At most half as many can wait for data.
+const FOLLOWERS_MAX: usize = 2048;
 /// The interval after which the client lists a directory again whose entries have changed meanwhile.
 const LIST_AGAIN: Duration = Duration::from_secs(1);
 /// How often a directory of a few pages may be listed within that interval. Each synchronous mutation
@@ -83,6 +85,17 @@ struct AsyncState {
     entry_misses: Streak,
     /// The directory and the result of the last lookup at the master, or of the last hint.
     last_lookup: Option<(InodeNo, InodeNo)>,
+    /// What operations that wait for a file's data need of its rights. An entry may outlast them.
+    followers: HashMap<InodeNo, Reliance>,
+    /// The directories that a user identity must be able to search for the current operation.
+    path: Vec<InodeNo>,
+}
+
+/// What the permission of an operation depends on.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Reliance {
+    Owner,
+    OwnerWrites,
 }
 
 /// An inode whose names are to change.
@@ -110,7 +123,9 @@ pub(super) struct Order<'b>(MutexGuard<'b, AsyncState>);
 
 impl AsyncMeta {
     pub fn order(&self) -> Order<'_> {
-        Order(self.state.lock())
+        let mut state = self.state.lock();
+        state.path.clear();
+        Order(state)
     }
 
     /// Reserves more inode numbers in the background.
@@ -299,7 +314,7 @@ impl ClientState {
     /// caller must call [`ClientState::follow`].
     fn submit_async(
         &self,
-        order: &Order<'_>,
+        order: &mut Order<'_>,
         cred: &Cred,
         change: mutation::Op,
         made: v1::Behind,
@@ -321,9 +336,28 @@ impl ClientState {
 
         let rights = v1::Rights { mode: before.mode, uid: before.uid, gid: before.gid };
         let previous_rights = matches!(change, mutation::Op::SetAttr(_)).then_some(rights);
+        let is_xattr = matches!(change, mutation::Op::SetXattr(_) | mutation::Op::RemoveXattr(_));
+        let relies_on_rights = after_bytes && !cred.is_root() && !change.keeps_version();
         let place = self.session.submit_async(cred, change, made, pending_op, previous_rights)?;
+
+        if relies_on_rights {
+            self.add_follower(order, ino, if is_xattr { Reliance::OwnerWrites } else { Reliance::Owner });
+        }
+        if !order.0.path.is_empty() {
+            self.session.relies_on_path(place, &order.0.path);
+        }
         self.async_meta.acknowledged.fetch_add(1, Ordering::Relaxed);
         Ok(place)
+    }
+
+    fn add_follower(&self, order: &mut Order<'_>, ino: InodeNo, reliance: Reliance) {
+        let followers = &mut order.0.followers;
+        if followers.len() >= FOLLOWERS_MAX {
+            followers.retain(|ino, _| self.cache.has_followers(*ino));
+        }
+
+        let known = followers.entry(ino).or_insert(reliance);
+        *known = reliance.max(*known);
     }
 
     /// Has the operation sent once the inode's written data is committed. The cache already reflects the
@@ -359,21 +393,21 @@ impl ClientState {
     }
 
     /// A write-leased directory whose entries `cred` may certainly change, as far as its sticky bit allows.
-    fn changeable_dir(&self, cred: &Cred, ino: InodeNo) -> OrWait<Permissions> {
+    fn changeable_dir(&self, order: &mut Order<'_>, cred: &Cred, ino: InodeNo) -> OrWait<Permissions> {
         let dir = self.cache.with_acls(self.write_leased_attr(ino)?);
         if !dir.lets_change_names(cred) {
             return Err(if dir.lacks_acls() { WaitCause::NotCached } else { WaitCause::Permission });
         }
 
-        self.check_path(&dir.attr, || None)?;
+        self.check_reachable(order, &dir.attr)?;
         require(!self.may_inherit_policy(&dir.attr), WaitCause::Policy)?;
         Ok(dir)
     }
 
-    /// As [`ClientState::check_path`], for an inode that an operation names by its number.
-    pub(super) fn check_reachable(&self, order: &Order<'_>, attr: &Attr) -> OrWait<()> {
+    /// As [`ClientState::check_path`], for the current operation.
+    pub(super) fn check_reachable(&self, order: &mut Order<'_>, attr: &Attr) -> OrWait<()> {
         let ino = InodeNo(attr.ino);
-        self.check_path(attr, || {
+        let path = self.check_path(attr, || {
             let first_name = self.files.state(ino).and_then(|file| file.first_name());
             let by_name = || {
                 self.cache.recent_name(ino, first_name).filter(|(dir, name)| {
@@ -382,7 +416,9 @@ impl ClientState {
             };
             let leased_in = order.0.idle_leases.home(ino).filter(|dir| self.session.leases().may_write(*dir));
             leased_in.or_else(|| order.last_home(ino)).or_else(|| by_name().map(|(dir, _)| dir))
-        })
+        })?;
+        order.0.path.extend(path);
+        Ok(())
     }
 
     /// The attributes of a write-leased, cached inode that has no uncommitted data.

@@ -20,7 +20,7 @@ impl ClientState {
         )?;
 
         let parent = InodeNo(create.parent);
-        let permissions = self.changeable_dir(cred, parent)?;
+        let permissions = self.changeable_dir(&mut order, cred, parent)?;
         let default_acl = permissions.default_acl();
         let mut dir = permissions.attr;
         require(default_acl.is_some() == dir.has_default_acl, WaitCause::NotCached)?;
@@ -45,7 +45,7 @@ impl ClientState {
         require(self.may_charge(&attr, (create.target.len() + acls.bytes()) as u64), WaitCause::Quota)?;
 
         let made = v1::Behind { made: Some(now), ino: attr.ino, replaced: 0, needs: 0 };
-        self.submit_async(&order, cred, mutation::Op::Create(create.clone()), made, &dir, false)?;
+        self.submit_async(&mut order, cred, mutation::Op::Create(create.clone()), made, &dir, false)?;
         order.0.numbers.used();
 
         let ino = InodeNo(attr.ino);
@@ -53,7 +53,7 @@ impl ClientState {
         self.cache.apply_local(&dir);
         self.cache.apply_local(&attr);
         if attr.has_acl || attr.has_default_acl {
-            self.cache.apply_local_acls(ino, acls);
+            self.cache.inherit_acls(ino, acls);
         }
         self.cache.apply_local_names(parent, dir.version, None, Some((&create.name, &attr)));
         if is_dir(&attr) {
@@ -80,7 +80,7 @@ impl ClientState {
         let cred = &*cred;
         require(is_plain(name), WaitCause::Operation)?;
 
-        let mut dir = self.changeable_dir(cred, parent)?.attr;
+        let mut dir = self.changeable_dir(&mut order, cred, parent)?.attr;
         let named = self.target_of(parent, name)?.ok_or(WaitCause::Operation)?;
         let Operand { attr: victim, has_data } = self.loses_name(named)?;
         self.check_sticky(cred, &dir, victim)?;
@@ -97,7 +97,8 @@ impl ClientState {
             expected: None,
         };
         let made = v1::Behind { made: Some(now), ino: victim.ino, replaced: 0, needs: 0 };
-        let place = self.submit_async(&order, cred, mutation::Op::Unlink(change), made, &victim, has_data)?;
+        let place =
+            self.submit_async(&mut order, cred, mutation::Op::Unlink(change), made, &victim, has_data)?;
         dir.loses_entry(directory, now);
         self.cache.apply_local(&dir);
         self.cache.apply_local_names(parent, dir.version, Some(name), None);
@@ -123,8 +124,9 @@ impl ClientState {
         let cred = &*cred;
         require(is_plain(name) && is_plain(new_name), WaitCause::Operation)?;
 
-        let mut from = self.changeable_dir(cred, parent)?.attr;
-        let mut to = if parent == new_parent { from } else { self.changeable_dir(cred, new_parent)?.attr };
+        let mut from = self.changeable_dir(&mut order, cred, parent)?.attr;
+        let mut to =
+            if parent == new_parent { from } else { self.changeable_dir(&mut order, cred, new_parent)?.attr };
         let named = self.target_of(parent, name)?.ok_or(WaitCause::Operation)?;
         let Operand { attr: moved, has_data } = self.operand(named)?;
         self.check_sticky(cred, &from, moved)?;
@@ -179,7 +181,8 @@ impl ClientState {
             needs: 0,
         };
 
-        let place = self.submit_async(&order, cred, mutation::Op::Rename(change), made, &moved, has_data)?;
+        let place =
+            self.submit_async(&mut order, cred, mutation::Op::Rename(change), made, &moved, has_data)?;
         self.session.leases().renamed(InodeNo(moved.ino));
         self.note_handover(parent, &moved);
         if parent == new_parent {
@@ -221,15 +224,17 @@ impl ClientState {
         parent: InodeNo,
         name: &[u8],
     ) -> OrWait<Attr> {
-        let (order, cred) = self.begin_async(cred)?;
+        let (mut order, cred) = self.begin_async(cred)?;
         let cred = &*cred;
         require(is_plain(name), WaitCause::Operation)?;
 
-        let mut dir = self.changeable_dir(cred, parent)?.attr;
+        let mut dir = self.changeable_dir(&mut order, cred, parent)?.attr;
         let Operand { attr, has_data } = self.operand(ino)?;
         require(self.target_of(parent, name)?.is_none() && attr.nlink < LINK_MAX, WaitCause::Operation)?;
         require(self.always(attr, |file| file.lets_link(cred)), WaitCause::Permission)?;
-        self.check_reachable(&order, &attr)?;
+        // A later chmod may reach the master first, together with the data.
+        require(!has_data || cred.owns_or_capable(&attr), WaitCause::Data)?;
+        self.check_reachable(&mut order, &attr)?;
         require(attr.has_protection_of(&dir), WaitCause::Policy)?;
         require(self.may_move(attr), WaitCause::Quota)?;
 
@@ -237,7 +242,7 @@ impl ClientState {
         let new_name = bytes::Bytes::copy_from_slice(name);
         let change = v1::Link { ino: ino.get(), new_parent: parent.get(), new_name: new_name.clone() };
         let made = v1::Behind { made: Some(now), ino: 0, replaced: 0, needs: 0 };
-        let place = self.submit_async(&order, cred, mutation::Op::Link(change), made, &attr, has_data)?;
+        let place = self.submit_async(&mut order, cred, mutation::Op::Link(change), made, &attr, has_data)?;
         dir.gains_entry(false, now);
 
         let gains_name = |attr: &mut Attr| {

@@ -57,12 +57,12 @@ impl ClientState {
     /// Opens a write-leased file for O_TRUNC without a round trip, and returns its attributes. None: ask the
     /// master.
     pub(in crate::vfs) fn open_to_overwrite(&self, cred: &Cred, open: v1::Open) -> Option<Attr> {
-        let (order, cred) = self.begin_async(cred).ok()?;
+        let (mut order, cred) = self.begin_async(cred).ok()?;
         let attr = self.clean_leased_attr(InodeNo(open.ino)).ok()?;
         let file = self.cache.with_acls(attr);
         let is_allowed = file.lets_write(&cred) && (!open.read || file.lets_read(&cred)) && !open.exec;
 
-        self.check_reachable(&order, &attr).ok()?;
+        self.check_reachable(&mut order, &attr).ok()?;
         (is_allowed && self.session.open_async(&cred, open)).then_some(attr)
     }
 
@@ -95,7 +95,7 @@ impl ClientState {
     fn resize_async(&self, cred: &Cred, ino: InodeNo, change: &mutation::Op) -> Option<Attr> {
         self.files.state(ino).filter(|file| !file.is_near_quota())?;
         // A commit that begins from here on waits for this lock (`commit_observer.rs`).
-        let order = self.async_meta.order();
+        let mut order = self.async_meta.order();
         // A replay would take the resize for another client's change if it came before the data.
         if self.has_journaled_data(ino) {
             return None;
@@ -117,7 +117,7 @@ impl ClientState {
         }
 
         self.submit_async(
-            &order,
+            &mut order,
             cred,
             change.clone(),
             v1::Behind { made: Some(now), ..v1::Behind::default() },

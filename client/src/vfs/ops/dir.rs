@@ -86,7 +86,7 @@ impl Client {
         let (page, edition) =
             match self.known_page(ino, cookie, max, plus).filter(|_| is_checked || may_list()) {
                 Some(page) => (page, edition),
-                None if inner.session.hash_key().is_none() && dir_cookie::is_local(cookie) => {
+                None if dir_cookie::is_local(cookie) && !inner.cache.has_hash_key() => {
                     (Box::pin(inner.continue_local_listing(cred, ino, cookie, max, plus)).await?, None)
                 }
                 None => inner.fetch_page(cred, ino, cookie, max, plus).await?,

@@ -221,6 +221,12 @@ impl Baseline {
         }
         let old = self.attr.ok_or(Conflict::Changed)?;
 
+        // Another client may have changed the ACL and left the mode.
+        let is_own_change = old.version == now.version || (self.has_own_mtime(now) && now.ctime == now.mtime);
+        if set.removes_acl && now.has_acl && !is_own_change {
+            return Err(Conflict::Changed);
+        }
+
         let mut merged = AttrSet {
             mode: set.mode.filter(|_| old.mode == now.mode),
             uid: set.uid.filter(|_| old.uid == now.uid),

@@ -212,8 +212,8 @@ impl SessionState {
     /// The data that an operation waited for is committed, with these attributes as the result, or is lost.
     /// If it is lost, the operation fails, so that no name refers to missing data. Later operations that
     /// remove a name fail too, because their target may be the only copy left: a program may keep the file
-    /// that it replaces or has copied until the new file has its name. Only an unlink, an xattr change and a
-    /// version do not need the data.
+    /// that it replaces or has copied until the new file has its name. Only an unlink or an xattr change does
+    /// not need the data, and nothing relies on a version.
     pub fn followed(&mut self, place: QueuePosition, committed: FsResult<Option<v1::Attr>>) -> Outcome {
         let mut outcome = Outcome::default();
         if self.followed_sent(place, &committed, &mut outcome) {
@@ -232,16 +232,18 @@ impl SessionState {
         committed: FsResult<Option<v1::Attr>>,
         outcome: &mut Outcome,
     ) {
-        use mutation::Op::{RemoveXattr, SetXattr, Tree, Unlink};
+        use mutation::Op::{RemoveXattr, SetXattr, Unlink};
 
         let needs_none = |pending: &PendingRequest| {
-            matches!(change_in(&pending.request), Some(Unlink(_) | SetXattr(_) | RemoveXattr(_) | Tree(_)))
+            matches!(change_in(&pending.request), Some(Unlink(_) | SetXattr(_) | RemoveXattr(_)))
         };
         match committed {
             Err(error) if !self.async_meta.queue.get(place).is_some_and(needs_none) => {
+                let failed = self.async_meta.queue.get(place).and_then(|pending| change_in(&pending.request));
+                let is_version = failed.is_some_and(mutation::Op::keeps_version);
                 let relies = |later: &PendingRequest| {
                     let async_op = change_in(&later.request).zip(later.request.behind.as_ref());
-                    async_op.is_some_and(|(change, made)| loses_name(change, made).is_some())
+                    !is_version && async_op.is_some_and(|(change, made)| loses_name(change, made).is_some())
                 };
                 for (place, pending) in self.async_meta.queue.give_up(place, relies) {
                     self.async_meta.tracker.ended(place);

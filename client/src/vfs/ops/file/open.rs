@@ -159,13 +159,13 @@ impl ClientState {
     /// Opens a fully cached file for reading as a delegated open. None: ask the master.
     fn open_delegated(&self, cred: &Cred, ino: InodeNo) -> Option<Arc<FileState>> {
         // An asynchronous removal of the last name either precedes this or sees that the file is open.
-        let order = self.async_meta.order();
+        let mut order = self.async_meta.order();
         let cred = &*self.effective(cred);
         let (attr, _) = self.cache.attr(ino)?;
         let is_cached = attr.nlink > 0 && self.data.knows_layout(&attr);
         if !is_cached
             || !self.always(attr, |file| file.lets_read(cred))
-            || self.check_reachable(&order, &attr).is_err()
+            || self.check_reachable(&mut order, &attr).is_err()
         {
             return None;
         }
@@ -181,12 +181,12 @@ impl ClientState {
             return None;
         }
 
-        let order = self.async_meta.order();
+        let mut order = self.async_meta.order();
         let user = &*self.effective(cred);
         let attr = self.overlaid(self.write_leased_attr(ino).ok()?);
         let permissions = self.cache.with_acls(attr);
         let is_allowed = permissions.lets_write(user) && (!flags.read || permissions.lets_read(user));
-        self.check_reachable(&order, &attr).ok()?;
+        self.check_reachable(&mut order, &attr).ok()?;
         if !is_allowed || attr.nlink == 0 || !self.lingering.take_over(ino, cred.uid, flags) {
             return None;
         }

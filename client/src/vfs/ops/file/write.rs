@@ -22,7 +22,7 @@ impl Client {
         let inner = &self.inner;
         let waits = file.flags.append || file.flags.sync || inner.was_protected(file.ino);
         if waits
-            || inner.awaits_version(file)
+            || inner.awaits_version(&file.state)
             || !inner.fits_quota(&file.state, offset, data.len())
             || inner.loses_privileges(file, privileges)
         {
@@ -74,6 +74,10 @@ impl Client {
         if let Err(error) = self.fence(ino).admit_change().and(check_end(offset, data.len() as u64)) {
             return Some(Err(error));
         }
+        if self.inner.files.state(ino).is_some_and(|file| self.inner.awaits_version(&file)) {
+            return None;
+        }
+
         self.inner.mark_modified(ino);
         let leases = self.inner.session.leases();
         let transfer = self.inner.transfer(ino, 0);
@@ -94,6 +98,11 @@ impl Client {
     /// As [`Client::write`].
     pub async fn write_back(&self, ino: InodeNo, offset: u64, data: &[u8]) -> FsResult<()> {
         check_end(offset, data.len() as u64)?;
+        if let Some(file) = self.inner.files.state(ino) {
+            // The kernel drops a page whose write-back fails, so a time-out ends only the wait.
+            let _timed_out = self.inner.await_version(&file).await;
+        }
+
         let leases = self.inner.session.leases();
         self.inner.mark_modified(ino);
         let transfer = self.inner.transfer(ino, 0);
@@ -125,7 +134,7 @@ impl Client {
         let ino = file.ino;
         let leases = inner.session.leases();
         check_writable(file)?;
-        inner.await_version(file).await?;
+        inner.await_version(&file.state).await?;
         inner.check_mutable(ino, u64::MAX).await?;
 
         let loses = inner.loses_privileges(file, privileges);
@@ -168,7 +177,7 @@ impl ClientState {
         privileges: &Privileges,
     ) -> DataResult<()> {
         check_writable(file)?;
-        self.await_version(file).await?;
+        self.await_version(&file.state).await?;
         self.check_mutable(file.ino, offset).await?;
         check_end(offset, data.len() as u64)?;
         let loses = self.loses_privileges(file, privileges);

@@ -140,6 +140,13 @@ impl Replay {
             return Err(FsError::new(ErrorCode::ErrorConflict, "the file did not get its data"));
         }
 
+        // The data of a file that was removed is not replayed, and an empty version would displace a good one.
+        if let mutation::Op::Tree(keep) = op
+            && self.attr_of(self.ino(keep.ino)).await?.size == 0
+        {
+            return Ok(());
+        }
+
         let is_remembered = self.remembered.contains(&change.session);
         if !is_remembered && matches!(op, mutation::Op::Create(_)) {
             if self.is_in_effect(change, op).await? {
