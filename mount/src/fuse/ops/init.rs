@@ -9,6 +9,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The longest write and read of one request, in bytes.
 const REQUEST_MAX: u32 = 1 << 20;
+/// How far the kernel reads ahead if its pages serve mostly mappings. It also reads this much around each
+/// page fault, however random.
+const MAPPING_READAHEAD: u32 = 128 << 10;
 /// How many readahead and write-back requests may be under way; beyond three quarters the kernel holds back.
 const BACKGROUND_MAX: u16 = 128;
 /// With FUSE_ASYNC_DIO, direct requests count too. They may wait for a lease whose recall waits for
@@ -43,6 +46,8 @@ pub struct ConnectionOptions {
     pub idmap: bool,
     pub sync_dio: bool,
     pub cache: Option<CacheMode>,
+    /// The client's setting, in bytes.
+    pub readahead: u64,
 }
 
 /// What the mount wants of the kernel, and what it has got.
@@ -78,6 +83,16 @@ impl Connection {
         self.options.cache.unwrap_or(if maps_direct { CacheMode::Exact } else { CacheMode::Kernel })
     }
 
+    /// How far the kernel may read ahead, in bytes. The client reads further ahead by itself.
+    pub fn kernel_readahead(&self) -> u32 {
+        let most = match self.cache_mode() {
+            CacheMode::Exact => MAPPING_READAHEAD,
+            // It also sets the size of the requests behind every sequential `read`.
+            CacheMode::Kernel => REQUEST_MAX,
+        };
+        u32::try_from(self.options.readahead).unwrap_or(u32::MAX).min(most)
+    }
+
     pub fn has_async_dio(&self) -> bool {
         self.has_capabilities(InitFlags::FUSE_ASYNC_DIO)
     }
@@ -111,7 +126,7 @@ impl Connection {
         if let Err(most) = config.set_max_write(REQUEST_MAX) {
             let _ = config.set_max_write(most);
         }
-        if let Err(most) = config.set_max_readahead(REQUEST_MAX) {
+        if let Err(most) = config.set_max_readahead(self.kernel_readahead()) {
             let _ = config.set_max_readahead(most);
         }
 

@@ -47,8 +47,6 @@ use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
 
-/// How far the kernel reads ahead, in KiB; the client reads further ahead by itself.
-const READ_AHEAD_KIB: u32 = 1024;
 /// How long programs that still use the mount are served once it is being taken away.
 const LINGER: Duration = Duration::from_secs(5);
 /// How long a hard mount that was removed during an outage waits for the cluster, unless it gets a signal.
@@ -290,7 +288,12 @@ impl MountProcess {
             registry,
             self.runtime.handle().clone(),
             atime,
-            ConnectionOptions { idmap: options.idmap, sync_dio: options.sync_dio, cache: options.cache },
+            ConnectionOptions {
+                idmap: options.idmap,
+                sync_dio: options.sync_dio,
+                cache: options.cache,
+                readahead: self.config.readahead,
+            },
         );
 
         let resolver = Resolver { namespace: Arc::clone(&self.namespace), place: self.place.clone() };
@@ -340,7 +343,7 @@ impl MountProcess {
         let mount = self.topmost_mount().map_err(|error| Failure::operation(format!("/proc: {error}")))?;
         let mut control = None;
         if let Some(mount) = &mount {
-            mountpoint::set_read_ahead(mount, READ_AHEAD_KIB);
+            mountpoint::set_read_ahead(mount, shared.connection.kernel_readahead() >> 10);
             shared.mounts.set_device(mount.major, mount.minor);
             match ControlSocket::bind(mount) {
                 Ok(socket) => control = Some(socket),
