@@ -6,6 +6,7 @@
 pub(crate) mod disk_cache;
 pub(crate) mod encrypt;
 pub mod read;
+mod replacement;
 pub(crate) mod streams;
 #[cfg(test)]
 mod tests;
@@ -40,7 +41,7 @@ pub struct DataConfig {
     pub read_cache: u64,
     /// How long an append may stall before its chunk is abandoned and its data is resent elsewhere.
     pub append_progress: Duration,
-    /// Readahead limit for one open file, in bytes. 0: no readahead.
+    /// Readahead limit for one stream, in bytes. 0: no readahead.
     pub readahead_bytes: u64,
     /// How long an operation may stall before it fails. None: forever.
     pub operation_timeout: Option<Duration>,

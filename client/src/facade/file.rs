@@ -196,6 +196,12 @@ impl File {
         read.map_err(at(&self.path))
     }
 
+    /// Announces that this range will be read in order. Readahead then begins with the first read, and
+    /// fetches nothing around the range. It is only a hint: any read remains allowed.
+    pub fn will_read(&self, range: std::ops::Range<u64>) {
+        self.open.will_read(range);
+    }
+
     /// Writes all of `data` at `offset`. Waits while the write buffer is full. A gap before `offset` reads as
     /// zeros.
     ///

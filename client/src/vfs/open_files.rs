@@ -113,6 +113,11 @@ impl OpenFile {
         &self.errors
     }
 
+    /// This range will be read in order. Readahead begins at once, and fetches nothing around it.
+    pub(crate) fn will_read(&self, range: std::ops::Range<u64>) {
+        self.read_state.expect(range);
+    }
+
     /// From now on reading through it does not update the access time (O_NOATIME).
     pub fn leave_atime(&self) {
         self.noatime.store(true, Ordering::Relaxed);

@@ -15,7 +15,7 @@ pub(super) const DATA: &str = "data";
 pub(super) const INDEX: &str = "index";
 
 /// A byte of a chunk. Within one cluster history, it never has two values.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Key {
     pub(crate) chunk: u64,
     pub(crate) nonce: u64,

@@ -1,9 +1,20 @@
 //! The disk cache's index: which record has a byte, and which segment is evicted next. No I/O.
 
 use super::format::{Entry, Key, SegmentName};
+use crate::data::replacement::{Replacement, UseTime};
 use lru::LruCache;
 use std::collections::BTreeMap;
 use std::ops::Range;
+
+/// The most evicted records that are remembered.
+const REMEMBERED_MAX: usize = 1 << 19;
+
+struct Segment {
+    name: SegmentName,
+    /// On disk.
+    space: u64,
+    last_use: UseTime,
+}
 
 #[derive(Clone, Copy)]
 struct Record {
@@ -24,14 +35,16 @@ pub(super) struct Index {
     /// Records may overlap, but none contains another. So of those that begin at or before a byte, the last
     /// reaches furthest.
     records: BTreeMap<Key, Record>,
-    /// By number: the name, and the space on disk.
-    segments: LruCache<u64, (SegmentName, u64)>,
+    /// By number.
+    segments: LruCache<u64, Segment>,
     used: u64,
+    replacement: Replacement<Key>,
 }
 
 impl Index {
     pub(super) fn new() -> Self {
-        Self { records: BTreeMap::new(), segments: LruCache::unbounded(), used: 0 }
+        let replacement = Replacement::new(REMEMBERED_MAX);
+        Self { records: BTreeMap::new(), segments: LruCache::unbounded(), used: 0, replacement }
     }
 
     pub(super) const fn used(&self) -> u64 {
@@ -44,18 +57,29 @@ impl Index {
 
     /// Adds a segment or updates its space, and counts that as a use.
     pub(super) fn set_space(&mut self, name: SegmentName, space: u64) {
+        let segment = Segment { name, space, last_use: self.replacement.tick() };
         self.used += space;
-        self.used -= self.segments.put(name.number, (name, space)).map_or(0, |(_, before)| before);
+        self.used -= self.segments.put(name.number, segment).map_or(0, |before| before.space);
     }
 
     /// The least recently used comes first.
     pub(super) fn segments(&self) -> impl Iterator<Item = SegmentName> {
-        self.segments.iter().rev().map(|(_, (name, _))| *name)
+        self.segments.iter().rev().map(|(_, segment)| segment.name)
     }
 
     pub(super) fn remove_segment(&mut self, name: SegmentName) {
-        self.used -= self.segments.pop(&name.number).map_or(0, |(_, space)| space);
-        self.records.retain(|_, record| record.segment != name.number);
+        let Some(segment) = self.segments.pop(&name.number) else { return };
+        self.used -= segment.space;
+
+        let entries = self.records.len();
+        for (key, _) in self.records.extract_if(.., |_, record| record.segment == name.number) {
+            self.replacement.evicted(key, segment.last_use, entries);
+        }
+    }
+
+    /// Whether a record that a program has just read should displace the least recently used segment.
+    pub(super) fn admits(&mut self, key: Key) -> bool {
+        self.segments.peek_lru().is_none_or(|(_, oldest)| self.replacement.admits(&key, oldest.last_use))
     }
 
     /// Adds a record. It also replaces one that contains it: that was forgotten, probably as corrupt, or this
@@ -110,11 +134,12 @@ impl Index {
         let mut pieces = Vec::new();
         while key.offset < end {
             let (entry, number) = self.covering(key)?;
-            let (segment, _) = *self.segments.get(&number)?;
+            let segment = self.segments.get_mut(&number)?;
+            segment.last_use = self.replacement.tick();
             let next = entry.end().min(end);
             let range = (key.offset - entry.key.offset) as usize..(next - entry.key.offset) as usize;
 
-            pieces.push(Piece { segment, entry, range });
+            pieces.push(Piece { segment: segment.name, entry, range });
             key.offset = next;
         }
         Some(pieces)

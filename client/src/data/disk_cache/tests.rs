@@ -1,7 +1,7 @@
 //! Tests of the disk cache on real directories.
 
 use super::directory::Directory;
-use super::writer::{Limits, Writer};
+use super::writer::{Cause, Limits, Writer};
 use super::*;
 use std::path::Path;
 
@@ -42,7 +42,7 @@ fn every_range_reads_back_after_a_restart() {
     let data: Vec<u8> = (0..300_000).map(|at| (at % 251) as u8).collect();
     let mut first = writer(dir.path(), 128);
     for range in [7..100_001, 99_000..150_000, 100_000..299_999, 299_999..300_000] {
-        first.write(key(&chunk(0), range.start as u64), &data[range], false).unwrap();
+        first.write(key(&chunk(0), range.start as u64), &data[range], false, Cause::Read).unwrap();
     }
     drop(first);
 
@@ -65,7 +65,7 @@ fn encryption_removes_the_plaintext_of_all_histories_of_its_cluster() {
         Writer::load(directory, format::scope(cluster, history), limits, Arc::default()).unwrap()
     };
     for cluster in ["ours", "theirs"] {
-        load(cluster, "old").write(key(&chunk(0), 0), b"x", false).unwrap();
+        load(cluster, "old").write(key(&chunk(0), 0), b"x", false, Cause::Read).unwrap();
     }
 
     let mut writer = load("ours", "new");
@@ -79,10 +79,29 @@ fn tiny_records_do_not_grow_the_index_beyond_its_limit() {
     let dir = tempfile::tempdir().unwrap();
     let mut writer = writer(dir.path(), 128);
     for offset in 0..300 {
-        writer.write(key(&chunk(0), offset), b"x", false).unwrap();
+        writer.write(key(&chunk(0), offset), b"x", false, Cause::Read).unwrap();
     }
     assert_eq!(writer.store.index.lock().stretch(key(&chunk(0), 299), &(0..300)), 172..300);
     assert_eq!(writer.store.index.lock().record_count(), 128);
+}
+
+#[test]
+fn a_loop_keeps_what_fits_and_warming_or_other_data_displaces_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut writer = writer(dir.path(), 128);
+    let mut misses = |offsets: Range<u64>, cause| {
+        let is_missing = |offset: &u64| {
+            let key = key(&chunk(0), *offset);
+            let is_missing = writer.store.index.lock().pieces(key, offset + 1).is_none();
+            writer.write(key, b"x", false, cause).unwrap();
+            is_missing
+        };
+        offsets.filter(is_missing).count()
+    };
+
+    assert_eq!([(); 4].map(|()| misses(0..150, Cause::Read)), [150, 22, 22, 22]);
+    assert_eq!([(); 2].map(|()| misses(1000..1128, Cause::Read)), [128, 0]);
+    assert_eq!([(); 2].map(|()| misses(0..100, Cause::Warming)), [100, 0]);
 }
 
 #[tokio::test]

@@ -13,7 +13,7 @@ use super::error::CacheError;
 use super::format::Key;
 use super::metrics::Metrics;
 use super::store::Store;
-use super::writer::{Limits, Writer};
+use super::writer::{Cause, Limits, Writer};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
@@ -133,7 +133,8 @@ impl Worker {
 
     /// Returns whether it succeeded.
     fn write(&self, writer: &mut Writer, write: Write) -> bool {
-        let mut attempt = || writer.write(write.key, &write.data, write.is_encrypted);
+        let cause = if write.done.is_some() { Cause::Warming } else { Cause::Read };
+        let mut attempt = || writer.write(write.key, &write.data, write.is_encrypted, cause);
         let result = match attempt() {
             // The next attempt starts a new segment.
             Err(CacheError::Removed) => attempt(),

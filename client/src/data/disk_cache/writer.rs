@@ -29,6 +29,14 @@ pub(super) struct Limits {
     pub(super) records: usize,
 }
 
+/// Why data is stored.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Cause {
+    /// A program has read it. The replacement policy may refuse it.
+    Read,
+    Warming,
+}
+
 /// The segment that takes new records.
 struct Active {
     name: SegmentName,
@@ -103,8 +111,14 @@ impl Writer {
         (self.limits.records as u64).div_ceil(SEGMENTS)
     }
 
-    /// Stores data, unless the cache has it.
-    pub(super) fn write(&mut self, key: Key, data: &[u8], is_encrypted: bool) -> Result<(), CacheError> {
+    /// Stores data, unless the cache has it or refuses it.
+    pub(super) fn write(
+        &mut self,
+        key: Key,
+        data: &[u8],
+        is_encrypted: bool,
+        cause: Cause,
+    ) -> Result<(), CacheError> {
         let cached = self.store.index.lock().stretch(key, &(key.offset..key.offset + data.len() as u64));
         let (key, data) = match (cached.end - key.offset) as usize {
             prefix if prefix == data.len() => return Ok(()),
@@ -114,6 +128,11 @@ impl Writer {
 
         let space =
             (checksums_len(data.len()) + data.len()) as u64 + SPARE_BLOCKS * self.store.directory.block;
+        let is_refused = cause == Cause::Read && !self.store.index.lock().admits(key);
+        if is_refused && !self.has_room(space)? {
+            return Ok(());
+        }
+
         self.make_room(space)?;
         let mut active = match self.active.take().filter(|active| active.name.is_encrypted == is_encrypted) {
             Some(active) => active,
@@ -163,6 +182,17 @@ impl Writer {
         Ok(())
     }
 
+    /// Whether a record can be stored without an eviction.
+    fn has_room(&self, space: u64) -> Result<bool, CacheError> {
+        Ok(self.fits(space, 1) && self.store.directory.has_room(space)?)
+    }
+
+    /// Whether the limits allow so many more bytes and records.
+    fn fits(&self, space: u64, records: usize) -> bool {
+        let index = self.store.index.lock();
+        index.used() + space <= self.limits.bytes && index.record_count() + records <= self.limits.records
+    }
+
     fn make_room(&mut self, space: u64) -> Result<(), CacheError> {
         self.evict_for(space, 1)?;
 
@@ -179,11 +209,7 @@ impl Writer {
 
     /// Evicts until the limits allow so many more bytes and records.
     fn evict_for(&mut self, space: u64, records: usize) -> Result<(), CacheError> {
-        let limits = self.limits;
-        let fits = |index: &Index| {
-            index.used() + space <= limits.bytes && index.record_count() + records <= limits.records
-        };
-        while !fits(&self.store.index.lock()) {
+        while !self.fits(space, records) {
             self.evict_least_used()?;
         }
         Ok(())

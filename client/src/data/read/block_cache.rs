@@ -1,9 +1,14 @@
 //! Block cache: chunk data in memory. Chunk data is immutable, so entries never need invalidation.
 //!
 //! Its size is fixed, unless its owner calls [`BlockCache::resize`], as a mount does.
+//!
+//! A run that the replacement policy (`data/replacement.rs`) refuses is still needed for a moment, by
+//! readahead and by the next reads. It waits like any other for its first read, and is then evicted first.
 
+use crate::data::replacement::{Replacement, UseTime};
 use bytes::{Bytes, BytesMut};
 use dfs_proto::ChunkId;
+use lru::LruCache;
 use parking_lot::{Condvar, Mutex};
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
@@ -18,6 +23,10 @@ const ENTRY: u64 = 128;
 const COPY_MAX: usize = 64 << 10;
 /// Less room than this is not worth waking the owner for.
 const GROWTH_MIN: u64 = 1 << 20;
+/// Refused runs may take this part of a shard, because their readers may not have finished.
+const TRANSIENT_DIVISOR: u64 = 16;
+/// The most evicted runs that one shard remembers.
+const REMEMBERED_MAX: usize = 1 << 15;
 
 /// Verified bytes of a chunk.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,28 +63,110 @@ impl Size {
     }
 }
 
+/// A chunk, and the start of a run in it.
+type Key = (ChunkId, u64);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Use {
+    Read,
+    Readahead,
+}
+
+struct Cached {
+    bytes: Bytes,
+    last_use: UseTime,
+    is_refused: bool,
+}
+
+fn memory_of(bytes: &Bytes) -> u64 {
+    bytes.len() as u64 + ENTRY
+}
+
 struct Runs {
-    lru: lru::LruCache<(ChunkId, u64), Bytes>,
-    /// The keys in sorted order, to find the run that may cover an offset.
-    keys: BTreeSet<(ChunkId, u64)>,
+    lru: LruCache<Key, Cached>,
+    /// The refused runs that have been read, and their memory.
+    transient: LruCache<Key, Cached>,
+    transient_memory: u64,
+    /// The keys of both in sorted order, to find the run that may cover an offset.
+    keys: BTreeSet<Key>,
+    replacement: Replacement<Key>,
 }
 
 impl Runs {
+    fn new() -> Self {
+        Self {
+            lru: LruCache::unbounded(),
+            transient: LruCache::unbounded(),
+            transient_memory: 0,
+            keys: BTreeSet::new(),
+            replacement: Replacement::new(REMEMBERED_MAX),
+        }
+    }
+
     /// The last run that begins in a megabyte or after it, and not beyond `from`.
-    fn key_before(&self, chunk: ChunkId, megabyte: u64, from: u64) -> Option<(ChunkId, u64)> {
+    fn key_before(&self, chunk: ChunkId, megabyte: u64, from: u64) -> Option<Key> {
         self.keys.range((chunk, megabyte << 20)..=(chunk, from)).next_back().copied()
     }
 
+    fn len_of(&self, key: Key) -> Option<usize> {
+        self.lru.peek(&key).or_else(|| self.transient.peek(&key)).map(|run| run.bytes.len())
+    }
+
+    /// Records a use of a run.
+    fn touch(&mut self, key: Key, usage: Use) -> Option<Bytes> {
+        let now = self.replacement.tick();
+        let run = self.lru.get_mut(&key).or_else(|| self.transient.get_mut(&key))?;
+        run.last_use = now;
+        let bytes = run.bytes.clone();
+
+        if run.is_refused
+            && usage == Use::Read
+            && let Some(run) = self.lru.pop(&key)
+        {
+            self.transient_memory += memory_of(&bytes);
+            self.transient.put(key, run);
+        }
+        Some(bytes)
+    }
+
+    /// `displaces`: the cache has no room for it.
+    fn insert(&mut self, key: Key, bytes: Bytes, displaces: bool) {
+        let is_refused = match self.lru.peek_lru() {
+            Some((_, oldest)) if displaces => !self.replacement.admits(&key, oldest.last_use),
+            _ => false,
+        };
+        self.lru.put(key, Cached { bytes, last_use: self.replacement.tick(), is_refused });
+        self.keys.insert(key);
+    }
+
+    fn remove(&mut self, key: Key) -> Option<Cached> {
+        self.keys.remove(&key);
+        if let Some(run) = self.transient.pop(&key) {
+            self.transient_memory -= memory_of(&run.bytes);
+            return Some(run);
+        }
+        self.lru.pop(&key)
+    }
+
     /// Removes a run if its end offset meets a condition. Returns the memory that this frees.
-    fn remove_if(&mut self, key: (ChunkId, u64), by_end: impl FnOnce(u64) -> bool) -> u64 {
-        let Some(len) = self.lru.peek(&key).map(|run| run.len() as u64) else { return 0 };
-        if !by_end(key.1 + len) {
+    fn remove_if(&mut self, key: Key, by_end: impl FnOnce(u64) -> bool) -> u64 {
+        if !self.len_of(key).is_some_and(|len| by_end(key.1 + len as u64)) {
             return 0;
         }
+        self.remove(key).map_or(0, |run| memory_of(&run.bytes))
+    }
 
-        self.lru.pop(&key);
-        self.keys.remove(&key);
-        len + ENTRY
+    /// Evicts one run from a shard that uses so much memory. Returns the memory that this frees.
+    fn evict(&mut self, used: u64) -> u64 {
+        let has_too_many = self.transient.len() > 1 && self.transient_memory > used / TRANSIENT_DIVISOR;
+        let oldest = if has_too_many { None } else { self.lru.peek_lru() };
+        let candidates = oldest.into_iter().chain(self.transient.peek_lru());
+        let Some((&key, _)) = candidates.min_by_key(|(_, run)| run.last_use) else { return 0 };
+
+        let entries = self.keys.len();
+        let Some(run) = self.remove(key) else { return 0 };
+        self.replacement.evicted(key, run.last_use, entries);
+        memory_of(&run.bytes)
     }
 }
 
@@ -85,7 +176,7 @@ struct Shard {
     used: AtomicU64,
 }
 
-/// Runs of chunk data. When they exceed the capacity, the fullest shard loses its least recently used one.
+/// Runs of chunk data. When they exceed the capacity, the fullest shard loses one.
 pub struct BlockCache {
     shards: [Shard; SHARDS],
     capacity: AtomicU64,
@@ -101,9 +192,9 @@ impl BlockCache {
     /// An empty cache of a fixed size.
     #[must_use]
     pub fn new(bytes: u64) -> Self {
-        let runs = || Runs { lru: lru::LruCache::unbounded(), keys: BTreeSet::new() };
+        let shard = |_| Shard { runs: Mutex::new(Runs::new()), used: AtomicU64::new(0) };
         Self {
-            shards: std::array::from_fn(|_| Shard { runs: Mutex::new(runs()), used: AtomicU64::new(0) }),
+            shards: std::array::from_fn(shard),
             capacity: AtomicU64::new(bytes),
             reach: AtomicU64::new(bytes),
             is_resized: AtomicBool::new(false),
@@ -160,10 +251,7 @@ impl BlockCache {
         while self.used() > self.capacity.load(Relaxed) {
             let fullest = self.shards.iter().max_by_key(|shard| shard.used.load(Relaxed)).expect("a shard");
             let mut runs = fullest.runs.lock();
-            if let Some((key, old)) = runs.lru.pop_lru() {
-                runs.keys.remove(&key);
-                fullest.used.fetch_sub(old.len() as u64 + ENTRY, Relaxed);
-            }
+            fullest.used.fetch_sub(runs.evict(fullest.used.load(Relaxed)), Relaxed);
         }
     }
 
@@ -176,7 +264,7 @@ impl BlockCache {
     /// The bytes `[from, from + len)` of a chunk, if all are here.
     #[must_use]
     pub fn get(&self, chunk: ChunkId, from: u64, len: usize) -> Option<Bytes> {
-        let first = self.get_start(chunk, from, len)?;
+        let first = self.get_start(chunk, from, len, Use::Read)?;
         if first.len() == len {
             return Some(first);
         }
@@ -185,7 +273,7 @@ impl BlockCache {
         let mut found = first.len();
         let mut pieces = vec![first];
         while found < len {
-            let next = self.get_start(chunk, from + found as u64, len - found)?;
+            let next = self.get_start(chunk, from + found as u64, len - found, Use::Read)?;
             found += next.len();
             pieces.push(next);
         }
@@ -195,24 +283,44 @@ impl BlockCache {
         Some(joined.freeze())
     }
 
+    /// Whether [`BlockCache::get`] would hit. It will be called soon, so this counts as a use.
+    pub(super) fn has(&self, chunk: ChunkId, from: u64, len: usize) -> bool {
+        let mut found = 0;
+        while found < len {
+            let Some(next) = self.get_start(chunk, from + found as u64, len - found, Use::Readahead) else {
+                return false;
+            };
+            found += next.len();
+        }
+        true
+    }
+
+    /// A program has read the run that has this byte.
+    pub(super) fn mark_read(&self, chunk: ChunkId, at: u64) {
+        self.get_start(chunk, at, 1, Use::Read);
+    }
+
     /// As many of the first of these bytes as one run has.
-    fn get_start(&self, chunk: ChunkId, from: u64, len: usize) -> Option<Bytes> {
+    fn get_start(&self, chunk: ChunkId, from: u64, len: usize, usage: Use) -> Option<Bytes> {
         let megabyte = from >> 20;
         // A run is barely longer than a megabyte, so it starts in this megabyte or the previous one.
-        let own = self.get_in(chunk, megabyte, from, len);
+        let own = self.get_in(chunk, megabyte, from, len, usage);
         if megabyte == 0 || own.as_ref().map(Bytes::len) == Some(len) {
             return own;
         }
-        own.into_iter().chain(self.get_in(chunk, megabyte - 1, from, len)).max_by_key(Bytes::len)
+        own.into_iter().chain(self.get_in(chunk, megabyte - 1, from, len, usage)).max_by_key(Bytes::len)
     }
 
-    fn get_in(&self, chunk: ChunkId, megabyte: u64, from: u64, len: usize) -> Option<Bytes> {
+    fn get_in(&self, chunk: ChunkId, megabyte: u64, from: u64, len: usize, usage: Use) -> Option<Bytes> {
         let mut runs = self.shard(chunk, megabyte).runs.lock();
         let key = runs.key_before(chunk, megabyte, from)?;
-        let bytes = runs.lru.get(&key)?;
-
         let skip = usize::try_from(from - key.1).ok()?;
-        (skip < bytes.len()).then(|| bytes.slice(skip..bytes.len().min(skip.saturating_add(len))))
+        if skip >= runs.len_of(key)? {
+            return None;
+        }
+
+        let bytes = runs.touch(key, usage)?;
+        Some(bytes.slice(skip..bytes.len().min(skip.saturating_add(len))))
     }
 
     /// Drops the run that has the byte at `from`, if it begins in the same or the previous megabyte.
@@ -251,19 +359,18 @@ impl BlockCache {
         let end = start + bytes.len() as u64;
 
         // A shorter run at the same offset would hide the rest of the longer one.
-        if runs.lru.peek(&key).is_some_and(|old| old.len() >= bytes.len()) {
+        if runs.len_of(key).is_some_and(|old| old >= bytes.len()) {
             return;
         }
 
         // So would a run that lies entirely within the new one.
-        let within: Vec<(ChunkId, u64)> = runs.keys.range(key..(chunk, end)).copied().collect();
+        let within: Vec<Key> = runs.keys.range(key..(chunk, end)).copied().collect();
         for inner in within {
             shard.used.fetch_sub(runs.remove_if(inner, |inner_end| inner_end <= end), Relaxed);
         }
 
-        shard.used.fetch_add(bytes.len() as u64 + ENTRY, Relaxed);
-        runs.lru.put(key, bytes);
-        runs.keys.insert(key);
+        shard.used.fetch_add(memory_of(&bytes), Relaxed);
+        runs.insert(key, bytes, self.used() > self.capacity.load(Relaxed));
     }
 }
 
@@ -309,6 +416,36 @@ mod tests {
         }
         let runs = blocks.shard(ChunkId(8), 0).runs.lock();
         assert!(blocks.used() <= 8 * 1000 && runs.keys.len() == runs.lru.len());
+    }
+
+    /// Reads blocks with a readahead of 16, and returns how many were fetched.
+    fn pass(blocks: &BlockCache, chunk: u64, count: u64) -> u64 {
+        const LEN: usize = 1000;
+        let mut fetched = 0;
+        for block in 0..count + 16 {
+            if block < count && !blocks.has(ChunkId(chunk), block << 20, LEN) {
+                blocks.put(ChunkId(chunk), &run(block << 20, LEN));
+                fetched += 1;
+            }
+            if let Some(read) = block.checked_sub(16) {
+                assert!(
+                    blocks.get(ChunkId(chunk), read << 20, LEN).is_some(),
+                    "readahead stays until its use"
+                );
+            }
+        }
+        fetched
+    }
+
+    #[test]
+    fn a_loop_keeps_most_of_what_fits_until_the_working_set_changes() {
+        let blocks = BlockCache::new(500 * (1000 + ENTRY));
+        let fetched = [(); 6].map(|()| pass(&blocks, 1, 600));
+        assert!(fetched[1..].iter().all(|fetched| *fetched <= 170), "{fetched:?}");
+
+        assert_eq!([(); 2].map(|()| pass(&blocks, 2, 450)), [450, 0]);
+        let fetched = [(); 4].map(|()| pass(&blocks, 1, 400));
+        assert_eq!(fetched[3], 0, "{fetched:?}");
     }
 
     #[test]

@@ -174,7 +174,7 @@ impl Reader {
         self.single_flight.join(&self.handle, chunk, covers, range, || {
             let decryptor = Arc::clone(&self.decryptor);
             let blocks = Arc::clone(&self.blocks);
-            let is_short = part.fetch_len <= SHORT;
+            let is_short = units.stored().len <= SHORT;
             let ticket = is_short.then(|| self.begin(&units.stored()));
             async move {
                 let plaintext = decryptor.fetch(&units, ticket).await?;

@@ -6,8 +6,8 @@
 //!         readahead.rs ───────▶                     (chunk_locations/, disk/, replica_selection.rs)
 //! ```
 //!
-//! Sequential reads fetch 1 MiB blocks of the file, so a read within one block is a slice of the network
-//! buffer and needs no copy. Random reads fetch only the requested range.
+//! Sequential reads fetch up to a 1 MiB block of the file, so a read within one block is a slice of the
+//! network buffer and needs no copy. Random reads fetch only the requested range.
 
 pub(crate) mod bandwidth;
 pub mod block_cache;
@@ -29,7 +29,7 @@ mod wide_area;
 pub use readahead::ReadState;
 pub use short_circuit::ShortCircuitReads;
 
-use super::DataConfig;
+use super::{DataConfig, replacement};
 use crate::leases::Leases;
 use crate::master::Master;
 use block_cache::{BlockCache, Run};
@@ -48,7 +48,7 @@ use fetch::Fetcher;
 use futures::StreamExt;
 use layout::{LayoutTicket, Layouts, Segment};
 use layout_prefetch::LayoutPrefetch;
-use readahead::BLOCK;
+use readahead::{BLOCK, Limits, Plan, WholeFiles};
 use replica_selection::Peers;
 use single_flight::{Flight, SingleFlight, Ticket};
 use small_file_readahead::{SmallFileReadahead, Wide};
@@ -83,9 +83,10 @@ pub(crate) struct Reader {
     decryptor: Arc<Decryptor>,
     single_flight: Arc<SingleFlight>,
     small_files: SmallFileReadahead,
+    whole_files: WholeFiles,
     layout_prefetch: LayoutPrefetch,
     handle: Handle,
-    /// The setting for the readahead of one open file, in bytes.
+    /// The setting for the readahead of one stream, in bytes.
     ahead_max: u64,
     /// Counts random reads of heavily fragmented files.
     scattered: AtomicU32,
@@ -97,8 +98,8 @@ pub(crate) struct Reader {
 enum Pattern {
     Sequential,
     Random,
-    /// At random, in a file that exceeds the block cache. Neither the data nor its neighbours are likely to
-    /// be read again in time.
+    /// At random, in a file that far exceeds the block cache. Neither the data nor its neighbours are likely
+    /// to be read again in time.
     Scattered,
 }
 
@@ -119,8 +120,18 @@ fn block_len(len: u64) -> usize {
     usize::try_from(len).expect("at most a block")
 }
 
-/// The parts of a slice that a range of the file falls into. `whole`: fetch whole blocks of the file.
-fn parts(ino: InodeNo, slice: &Slice, range: Range<u64>, whole: bool) -> impl Iterator<Item = Part> + use<> {
+/// The parts of a slice that a range of the file falls into.
+fn parts(ino: InodeNo, slice: &Slice, range: Range<u64>) -> impl Iterator<Item = Part> + use<> {
+    parts_fetching(ino, slice, range.clone(), range)
+}
+
+/// As [`parts`], but each fetches as much of a wider range as lies in its block.
+fn parts_fetching(
+    ino: InodeNo,
+    slice: &Slice,
+    range: Range<u64>,
+    fetch: Range<u64>,
+) -> impl Iterator<Item = Part> + use<> {
     let slice = *slice;
     let end = slice.file_offset + slice.length;
     let mut at = range.start.max(slice.file_offset);
@@ -132,8 +143,8 @@ fn parts(ino: InodeNo, slice: &Slice, range: Range<u64>, whole: bool) -> impl It
 
         let block = at - at % BLOCK;
         let next = (block + BLOCK).min(to);
-        let (low, high) =
-            if whole { (block.max(slice.file_offset), (block + BLOCK).min(end)) } else { (at, next) };
+        let low = block.max(slice.file_offset).max(fetch.start);
+        let high = (block + BLOCK).min(end).min(fetch.end);
         let part = Part {
             place: ChunkRef { chunk: ChunkId(slice.chunk), ino, offset: at },
             from: slice.chunk_offset + (at - slice.file_offset),
@@ -179,6 +190,7 @@ impl Reader {
             decryptor: Arc::new(decryptor),
             single_flight: Arc::new(SingleFlight::default()),
             small_files: SmallFileReadahead::default(),
+            whole_files: WholeFiles::default(),
             layout_prefetch: LayoutPrefetch::default(),
             ahead_max: config.readahead_bytes,
             master,
@@ -216,8 +228,8 @@ impl Reader {
     }
 
     /// The readahead limit for one open file. That data must still be in the cache when it is read.
-    fn ahead(&self) -> u64 {
-        if self.blocks.keeps(BLOCK) { self.ahead_max.min(self.blocks.size().capacity / 4) } else { 0 }
+    fn ahead_memory(&self) -> u64 {
+        if self.blocks.keeps(BLOCK) { self.blocks.size().capacity / 4 } else { 0 }
     }
 
     pub(crate) fn committed(&self, ino: InodeNo, slices: &[CommitSlice], version: Option<u64>) {
@@ -378,9 +390,16 @@ impl Reader {
         len: usize,
     ) -> FsResult<Bytes> {
         let end = offset + len as u64;
-        let most = self.ahead().min(self.peers().bandwidth.ahead());
-        let plan = state.plan(offset, end, attr.size.max(end), most);
-        let exceeds_cache = attr.size > self.blocks.size().reach;
+        let range = offset..end;
+        let limits =
+            Limits { stream: self.ahead_max.min(self.peers().bandwidth.ahead()), file: self.ahead_memory() };
+        let mut plan = state.plan(range.clone(), attr.size.max(end), limits, &self.whole_files);
+        if !self.blocks.keeps(BLOCK) {
+            // Every read would fetch the whole block again.
+            plan.fetch = range.clone();
+        }
+
+        let exceeds_cache = attr.size / replacement::REACH > self.blocks.size().reach;
         if exceeds_cache {
             self.drop_behind(ino, &plan.ahead);
         }
@@ -391,9 +410,8 @@ impl Reader {
             (false, true) => Pattern::Scattered,
         };
 
-        let range = offset..end;
         let version = attr.version;
-        let mut result = self.read_once(ino, range.clone(), version, pattern, plan.ahead.clone()).await;
+        let mut result = self.read_once(ino, range.clone(), version, pattern, &plan).await;
 
         // Compaction may have moved the data since the layout was cached, so query the master. It may move
         // again meanwhile.
@@ -401,7 +419,8 @@ impl Reader {
             match &result {
                 Err(error) if error.code == ErrorCode::ErrorNoChunk => {
                     self.forget_layout(ino);
-                    result = self.read_once(ino, range.clone(), version, pattern, 0..0).await;
+                    plan.ahead = 0..0;
+                    result = self.read_once(ino, range.clone(), version, pattern, &plan).await;
                 }
                 _ => return result,
             }
@@ -419,17 +438,15 @@ impl Reader {
         range: Range<u64>,
         version: u64,
         pattern: Pattern,
-        ahead: Range<u64>,
+        plan: &Plan,
     ) -> FsResult<Bytes> {
         let Range { start: offset, end } = range;
-        let whole = pattern == Pattern::Sequential;
-        let (segments, end) = self.segments(ino, offset, end, version, whole).await?;
+        let (segments, end) = self.segments(ino, offset, end, version, plan.sequential).await?;
 
-        // If the cache cannot hold a block, every read would fetch the whole block again.
-        let whole = whole && self.blocks.keeps(BLOCK);
+        let whole = plan.sequential && self.blocks.keeps(BLOCK);
         let single = match &segments[..] {
             [Segment { slice: Some(slice), .. }] => {
-                let mut parts = parts(ino, slice, offset..end, whole);
+                let mut parts = parts_fetching(ino, slice, offset..end, plan.fetch.clone());
                 parts.next().filter(|_| parts.next().is_none())
             }
             _ => None,
@@ -444,11 +461,11 @@ impl Reader {
                 return self.read_uncached(&part).await;
             }
             let ticket = local.map_or_else(|| self.start_fetch(&part), Ticket::Local);
-            self.read_ahead(ino, ahead);
+            self.read_ahead(ino, plan.ahead.clone());
             return self.finish(&part, ticket).await;
         }
 
-        self.assemble(ino, &segments, offset..end, whole, ahead).await
+        self.assemble(ino, &segments, offset..end, plan).await
     }
 
     async fn read_uncached(&self, part: &Part) -> FsResult<Bytes> {
@@ -465,8 +482,7 @@ impl Reader {
         ino: InodeNo,
         segments: &[Segment],
         range: Range<u64>,
-        whole: bool,
-        ahead: Range<u64>,
+        plan: &Plan,
     ) -> FsResult<Bytes> {
         let len = usize::try_from(range.end - range.start)
             .map_err(|_| FsError::new(ErrorCode::ErrorInvalid, "a read is longer than memory"))?;
@@ -485,13 +501,13 @@ impl Reader {
         let mut places = Vec::new();
         for (slice, part) in used() {
             let mut at = buffer_index(part.start - range.start);
-            for part in parts(ino, &slice, part, whole) {
+            for part in parts_fetching(ino, &slice, part, plan.fetch.clone()) {
                 places.push((at, part));
                 at += part.len;
             }
         }
 
-        self.read_ahead(ino, ahead);
+        self.read_ahead(ino, plan.ahead.clone());
         let mut fetched = futures::stream::iter(places)
             .map(|(at, part)| async move {
                 let ticket = self.begin(&part);
@@ -518,6 +534,7 @@ impl Reader {
         let bytes = self.at_once(part)?;
         if pattern == Pattern::Random && self.blocks.replaces_page_cache() {
             self.blocks.put(part.place.chunk, &Run { start: part.cache_offset(), bytes: bytes.clone() });
+            self.mark_read(part);
         }
         Some(bytes)
     }
@@ -601,12 +618,23 @@ impl Reader {
             Ticket::Flight(flight) => flight,
         };
         let _phase = trace::phase("chunk_read");
+        let bytes = match part.units() {
+            Some(units) => self.finish_units(&units, flight).await,
+            None => match self.land(part, flight).await {
+                Err(error) if error.code == ErrorCode::ErrorCorrupt => self.read_by_units(part).await,
+                landed => landed,
+            },
+        };
+
+        self.mark_read(part);
+        bytes
+    }
+
+    /// Call this when a program has got a part from its fetch, past the cache.
+    fn mark_read(&self, part: &Part) {
+        self.blocks.mark_read(part.place.chunk, part.cache_offset());
         if let Some(units) = part.units() {
-            return self.finish_units(&units, flight).await;
-        }
-        match self.land(part, flight).await {
-            Err(error) if error.code == ErrorCode::ErrorCorrupt => self.read_by_units(part).await,
-            landed => landed,
+            self.blocks.mark_read(part.place.chunk, units.stored().from);
         }
     }
 
@@ -651,17 +679,18 @@ impl Reader {
         Ok(data.freeze())
     }
 
-    /// Evicts as much behind a sequential reader as it fetches ahead. A file that exceeds the cache would
-    /// only displace other data.
+    /// Evicts as much behind a sequential reader as it fetches ahead. A file that far exceeds the cache
+    /// would only displace other data.
     fn drop_behind(&self, ino: InodeNo, ahead: &Range<u64>) {
-        let [from, to] = [ahead.start, ahead.end].map(|at| at.saturating_sub(2 * self.ahead() + KEPT_BEHIND));
+        let distance = 2 * self.ahead_max.min(self.ahead_memory()) + KEPT_BEHIND;
+        let [from, to] = [ahead.start, ahead.end].map(|at| at.saturating_sub(distance));
         if from >= to {
             return;
         }
         for slice in
             self.layouts.get(ino, from, to, 0).into_iter().flatten().filter_map(|segment| segment.slice)
         {
-            parts(ino, &slice, from..to, true)
+            parts(ino, &slice, from..to)
                 .for_each(|part| self.blocks.evict(part.place.chunk, part.cache_offset()));
         }
     }
@@ -688,11 +717,13 @@ impl Reader {
                 continue;
             }
 
-            for part in parts(ino, &slice, segment.offset..segment.offset + segment.length, true) {
+            for part in parts(ino, &slice, segment.offset..segment.offset + segment.length) {
                 if self.single_flight.is_full() {
                     return;
                 }
-                drop(self.begin(&part));
+                if !self.blocks.has(part.place.chunk, part.cache_offset(), part.len) {
+                    drop(self.start_fetch(&part));
+                }
             }
         }
     }

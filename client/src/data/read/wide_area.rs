@@ -21,7 +21,7 @@ impl Reader {
             match segment.slice {
                 Some(slice) if slice.envelope.is_some() => return Ok(None),
                 Some(slice) => compared.extend(
-                    parts(ino, &slice, range, false)
+                    parts(ino, &slice, range)
                         .map(|part| (part.place, part.from, expected(part.place.offset, part.len))),
                 ),
                 None if expected(range.start, buffer_index(segment.length)).iter().all(|byte| *byte == 0) => {

@@ -158,9 +158,9 @@ async fn thousands_of_scattered_slices_take_few_layout_queries() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn random_reads_are_cached_only_if_the_file_fits_in_the_cache() {
-    let cluster = Cluster::start(1, 1, 16 << 20).await;
-    let bytes = pattern(1, 10 << 20);
+async fn random_reads_are_cached_unless_the_file_far_exceeds_the_cache() {
+    let cluster = Cluster::start(1, 1, 32 << 20).await;
+    let bytes = pattern(1, 20 << 20);
     let writer = cluster.client();
     write(&writer, 7, 0, &bytes, 1 << 20).await;
     writer.flush(InodeNo(7)).await.unwrap();

@@ -41,7 +41,7 @@ impl Reader {
         // A rewrite by the cluster recalls no lease. The cached layout may name chunks that are still
         // readable, but that the next mount will not ask for.
         let (slices, complete_to) = self.fetch_slices(ino, offset, STEP_PARTS).await?;
-        let all = slices.iter().flat_map(|slice| parts(ino, slice, rest.clone(), false));
+        let all = slices.iter().flat_map(|slice| parts(ino, slice, rest.clone()));
         let planned: Vec<Part> = all.take(STEP_PARTS as usize + 1).collect();
 
         let deadline = Instant::now() + STEP_TIME;
