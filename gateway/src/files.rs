@@ -135,6 +135,7 @@ pub async fn read_exact(file: &File, offset: u64, len: usize) -> FsResult<Bytes>
 /// A body that reads the file as the client takes it. The status has been sent by then, so an error closes
 /// the connection, and the client sees a body that is too short.
 pub fn download(file: File, range: Range<u64>) -> Body {
+    file.will_read(range.clone());
     http::stream(futures::stream::try_unfold((file, range), async |(file, range)| {
         if range.is_empty() {
             return Ok(None);

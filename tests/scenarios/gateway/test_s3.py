@@ -9,6 +9,7 @@ import shutil
 import zlib
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
+from pathlib import Path
 from xml.etree import ElementTree
 
 import botocore.auth
@@ -18,6 +19,7 @@ import pytest
 import urllib3
 
 from harness.basics import MIB, ROOT, run, wait_for
+from harness.calls import write_synced
 
 from .site import HOSTILE, Bucket, fails, further_gateway, request
 
@@ -39,6 +41,22 @@ def etag(bucket):
     return bucket.put_object(
         Key=KEY, Body=b"0123456789", Metadata={"colour": "red"}, ContentType="a/b", Tagging="k=v%20w"
     )["ETag"]
+
+
+def test_a_range_fetches_nothing_around_it(site, bucket):
+    data = os.urandom(32 * MIB)
+    write_synced(bucket.dir / "large", data)
+
+    def read_from_disk():
+        """The gateway reads sealed chunks itself."""
+        counters = (Path(f"/proc/{site.pid(name)}/io").read_text() for name in ("gateway", "chunkd-1"))
+        return sum(int(text.split()[1]) for text in counters)
+
+    before = read_from_disk()
+    for start in range(0, len(data), 8 * MIB):
+        end = start + 3 * MIB + 100
+        assert bucket.read("large", Range=f"bytes={start}-{end - 1}") == data[start:end]
+    assert 12 * MIB <= read_from_disk() - before <= 14 * MIB
 
 
 def test_get_honours_ranges_and_conditions(bucket, etag):
