@@ -84,6 +84,20 @@ impl Tx<'_> {
         self.put(key, row.encode_to_vec());
     }
 
+    /// The keys of a range, at most `limit` of them.
+    pub fn keys(&self, (from, to): &keys::KeyRange, limit: usize) -> io::Result<Vec<Vec<u8>>> {
+        let mut found = Vec::new();
+        if limit == 0 {
+            return Ok(found);
+        }
+
+        self.scan_keys(from, to, &mut |key| {
+            found.push(key.to_vec());
+            if found.len() == limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        })?;
+        Ok(found)
+    }
+
     /// The rows of a range, at most `limit` of them, each through `read`.
     pub fn collect<T>(
         &self,
@@ -193,7 +207,7 @@ impl Tx<'_> {
 
     /// Deletes an xattr; returns whether it existed.
     pub fn delete_xattr(&mut self, ino: InodeNo, name: &[u8]) -> io::Result<bool> {
-        let old = self.collect(&keys::xattr_parts(ino, name), usize::MAX, |key, _| Ok(key.to_vec()))?;
+        let old = self.keys(&keys::xattr_parts(ino, name), usize::MAX)?;
         let found = !old.is_empty();
         for key in old {
             self.delete(key);
@@ -214,6 +228,8 @@ pub struct Inode {
     pub target: Bytes,
     /// The size of its xattr rows, which `usage/accounting.rs` maintains.
     pub xattr_bytes: u64,
+    /// See `ops/namespace/xattr_list.rs`.
+    pub xattr_list_bound: u32,
     /// The sum of the slices' lengths.
     pub mapped: ByteLen,
     pub preallocation: Preallocation,
@@ -244,6 +260,7 @@ impl Inode {
             attr,
             target,
             xattr_bytes: 0,
+            xattr_list_bound: 0,
             mapped: ByteLen(0),
             preallocation: Preallocation::default(),
             prepared: None,
@@ -267,6 +284,7 @@ impl Inode {
             attr,
             target: row.target,
             xattr_bytes: row.xattr_bytes,
+            xattr_list_bound: row.xattr_list_bound,
             mapped,
             preallocation,
             prepared: row.prepared,
@@ -287,6 +305,7 @@ impl Inode {
             attr: Some(self.attr),
             target: self.target.clone(),
             xattr_bytes: self.xattr_bytes,
+            xattr_list_bound: self.xattr_list_bound,
             mapped_bytes: self.mapped.get(),
             prepared: self.prepared.clone(),
             preallocation: self.preallocation.to_row(),

@@ -5,6 +5,7 @@
 
 use super::keys::{self, NO_PARENT};
 use super::kv::{Kv, Tx};
+use super::ops::namespace::xattr_list;
 use super::rows::number;
 use super::usage;
 use dfs_proto::limits::{BATCH_COMMANDS_MAX, REAP_ROWS_MAX};
@@ -187,7 +188,9 @@ fn own_rows(tx: &Tx<'_>, op: &Op) -> io::Result<usize> {
         Op::Touch(touch) => touch.items.len(),
         Op::AllocChunks(alloc) => alloc.placements.len(),
         Op::SetXattr(set) => {
-            let stored = tx.find_inode(InodeNo(set.ino))?.map_or(0, |inode| inode.xattr_bytes);
+            let measured =
+                tx.find_inode(InodeNo(set.ino))?.filter(|inode| !xattr_list::surely_has_room(inode));
+            let stored = measured.map_or(0, |inode| inode.xattr_bytes);
             (set.value.len() + stored as usize) >> 10
         }
         Op::SetAttr(v1::SetAttr { ino, size: Some(size), .. }) => slices(tx, *ino, *size..u64::MAX)?,

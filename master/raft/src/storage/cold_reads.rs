@@ -4,7 +4,7 @@
 //! Neither engine can tell in advance whether a row is cached. So [`Watched`] notices the reads that have
 //! waited, and each kind of work has a [`ColdReads`] that predicts from them whether its next ones will.
 
-use crate::state::kv::{Each, Skip};
+use crate::state::kv::{Each, EachKey, Skip};
 use crate::state::{Kv, WriteSet};
 use dfs_env::Env;
 use std::cell::Cell;
@@ -77,6 +77,10 @@ impl Kv for Watched<'_> {
 
     fn scan(&self, from: &[u8], to: &[u8], each: &mut Each<'_>) -> io::Result<()> {
         timed(|| self.0.scan(from, to, each))
+    }
+
+    fn scan_keys(&self, from: &[u8], to: &[u8], each: &mut EachKey<'_>) -> io::Result<()> {
+        timed(|| self.0.scan_keys(from, to, each))
     }
 
     fn last(&self, from: &[u8], to: &[u8], skip: &Skip<'_>) -> io::Result<Option<(Vec<u8>, Vec<u8>)>> {

@@ -5,7 +5,7 @@
 use super::keys::{history, history_in, split_history};
 use super::views::Views;
 use crate::keys;
-use crate::kv::{Each, Over, Tx, WriteSet};
+use crate::kv::{Each, Over, Tx, Values, WriteSet};
 use crate::rows::{corrupt, decode, number};
 use dfs_proto::v1::HistoryRow;
 use dfs_proto::v1::history_row::Old;
@@ -49,6 +49,10 @@ impl AsOf<'_> {
     }
 
     pub fn scan(self, from: &[u8], to: &[u8], each: &mut Each<'_>) -> io::Result<()> {
+        self.merge(Values::Needed, from, to, each)
+    }
+
+    pub(super) fn merge(self, values: Values, from: &[u8], to: &[u8], each: &mut Each<'_>) -> io::Result<()> {
         let mut from = from.to_vec();
         let mut limit = 1;
         loop {
@@ -76,7 +80,8 @@ impl AsOf<'_> {
 
             let next = last.map(|last| [&last[..], &[1]].concat());
             let mut flow = ControlFlow::Continue(());
-            Over { layers: &[&old], base: &Views(self.tx) }.scan(
+            Over { layers: &[&old], base: &Views(self.tx) }.merge(
+                values,
                 &from,
                 next.as_deref().unwrap_or(to),
                 &mut |key, value| {

@@ -4,7 +4,7 @@
 use super::as_of::{AsOf, NOW};
 use super::keys::{history_in, snapshot};
 use crate::keys::{self, tag};
-use crate::kv::{Each, Kv, Skip, Tx, WriteSet, at_one_moment};
+use crate::kv::{Each, EachKey, Kv, Skip, Tx, Values, WriteSet, at_one_moment};
 use crate::rows::{decode, number};
 use dfs_proto::tree::InodeClass;
 use dfs_proto::v1::{Attr, DentryRow, ErrorCode, InodeRow, Kind, SnapshotRow, mutation};
@@ -154,6 +154,10 @@ impl Source {
         tail.map_or_else(|| keys::after(&stored(&[])), stored)
     }
 
+    fn shown_key(&self, key: &[u8]) -> Vec<u8> {
+        keys::key(self.table, &[self.shown.get()], keys::tail(key, 1).unwrap_or_default())
+    }
+
     fn shown_row(&self, key: &[u8], value: &[u8]) -> io::Result<(Vec<u8>, Vec<u8>)> {
         let value = match (self.table, &self.snapshot) {
             (tag::INODE, _) => {
@@ -172,7 +176,7 @@ impl Source {
             }
             _ => value.to_vec(),
         };
-        Ok((keys::key(self.table, &[self.shown.get()], keys::tail(key, 1).unwrap_or_default()), value))
+        Ok((self.shown_key(key), value))
     }
 
     fn shown_attr(&self, stored: Attr) -> Attr {
@@ -210,6 +214,13 @@ impl Kv for Views<'_> {
             ControlFlow::Break(())
         })?;
         result
+    }
+
+    fn scan_keys(&self, from: &[u8], to: &[u8], each: &mut EachKey<'_>) -> io::Result<()> {
+        let Some(source) = self.source(from)? else { return self.0.scan_keys(from, to, each) };
+        let from = source.stored_key(from);
+        let to = source.stored_key(to);
+        self.rows(&source).merge(Values::Unneeded, &from, &to, &mut |key, _| each(&source.shown_key(key)))
     }
 
     fn last(&self, from: &[u8], to: &[u8], skip: &Skip<'_>) -> io::Result<Option<(Vec<u8>, Vec<u8>)>> {

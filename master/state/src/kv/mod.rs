@@ -25,6 +25,16 @@ pub fn write_set<K: Into<Key>>(rows: impl IntoIterator<Item = (K, Write)>) -> Wr
 /// What a scan calls for each key and value.
 pub type Each<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
 
+/// What a scan of keys calls for each.
+pub type EachKey<'a> = dyn FnMut(&[u8]) -> ControlFlow<()> + 'a;
+
+/// Whether a scan needs the values. If not, they may appear empty.
+#[derive(Clone, Copy)]
+pub(crate) enum Values {
+    Needed,
+    Unneeded,
+}
+
 /// A predicate for the keys to skip.
 pub type Skip<'a> = dyn Fn(&[u8]) -> bool + 'a;
 
@@ -41,6 +51,14 @@ pub trait Kv: Send + Sync {
     /// # Errors
     /// When the store cannot be read.
     fn scan(&self, from: &[u8], to: &[u8], each: &mut Each<'_>) -> io::Result<()>;
+
+    /// The same without the values. A store that keeps long values apart from their keys does not read them.
+    ///
+    /// # Errors
+    /// When the store cannot be read.
+    fn scan_keys(&self, from: &[u8], to: &[u8], each: &mut EachKey<'_>) -> io::Result<()> {
+        self.scan(from, to, &mut |key, _| each(key))
+    }
 
     /// The greatest key in `[from, to)` that is not to be skipped, with its value. `skip` must not call the
     /// store.
@@ -297,6 +315,11 @@ impl<'k> Tx<'k> {
         Over { layers: &[&self.writes], base: self.base }.scan(from, to, each)
     }
 
+    /// As [`Kv::scan_keys`], writes of this transaction included.
+    pub fn scan_keys(&self, from: &[u8], to: &[u8], each: &mut EachKey<'_>) -> io::Result<()> {
+        Over { layers: &[&self.writes], base: self.base }.scan_keys(from, to, each)
+    }
+
     /// The greatest key in `[from, to)`, writes of this transaction included.
     pub fn last(&self, from: &[u8], to: &[u8]) -> io::Result<Option<(Vec<u8>, Vec<u8>)>> {
         Over { layers: &[&self.writes], base: self.base }.last(from, to, &|_| false)
@@ -329,14 +352,28 @@ impl<'a> Over<'a> {
 
     /// As [`Kv::scan`].
     pub fn scan(self, from: &[u8], to: &[u8], each: &mut Each<'_>) -> io::Result<()> {
-        let Some((writes, below)) = self.split() else { return self.base.scan(from, to, each) };
+        self.merge(Values::Needed, from, to, each)
+    }
+
+    /// As [`Kv::scan_keys`].
+    pub fn scan_keys(self, from: &[u8], to: &[u8], each: &mut EachKey<'_>) -> io::Result<()> {
+        self.merge(Values::Unneeded, from, to, &mut |key, _| each(key))
+    }
+
+    pub(crate) fn merge(self, values: Values, from: &[u8], to: &[u8], each: &mut Each<'_>) -> io::Result<()> {
+        let Some((writes, below)) = self.split() else {
+            return match values {
+                Values::Needed => self.base.scan(from, to, each),
+                Values::Unneeded => self.base.scan_keys(from, to, &mut |key| each(key, &[])),
+            };
+        };
         if from >= to {
             return Ok(());
         }
 
         let mut ours = writes.range(Key::from(from)..Key::from(to)).peekable();
         let mut stopped = false;
-        below.scan(from, to, &mut |key, value| {
+        below.merge(values, from, to, &mut |key, value| {
             while let Some((our_key, our_value)) = ours.next_if(|(our_key, _)| our_key.as_slice() <= key) {
                 if let Some(our_value) = our_value
                     && each(our_key, our_value).is_break()
@@ -455,6 +492,8 @@ mod tests {
             let inside: Vec<(u8, u8)> =
                 model.iter().map(|(k, v)| (*k, *v)).filter(|(k, _)| from <= *k && *k < to).collect();
             prop_assert_eq!(seen, inside.iter().copied().take(take).collect::<Vec<_>>());
+            let keys = tx.keys(&(vec![from], vec![to]), take).unwrap();
+            prop_assert_eq!(keys.concat(), inside.iter().map(|(k, _)| *k).take(take).collect::<Vec<_>>());
             let last = tx.last(&[from], &[to]).unwrap().map(|(k, v)| (k[0], v[0]));
             prop_assert_eq!(last, inside.last().copied());
             for key in 0..16 {

@@ -311,7 +311,7 @@ fn policy_and_flags_are_checked() {
     assert_eq!((child.replicas, child.chunk_size), (2, 8), "directories hand their policy down");
 }
 
-fn acl_bytes(entries: &[(u16, u16, u32)]) -> Vec<u8> {
+pub(super) fn acl_bytes(entries: &[(u16, u16, u32)]) -> Vec<u8> {
     let mut value = 2_u32.to_le_bytes().to_vec();
     for (tag, perm, id) in entries {
         value.extend(tag.to_le_bytes());

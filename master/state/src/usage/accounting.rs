@@ -15,7 +15,7 @@ use dfs_proto::v1::{self, ErrorCode, ParentIndex, TreeState, command, mutation};
 use std::collections::BTreeMap;
 use std::io;
 
-/// The most bytes of one inode's xattrs. Listing them, or adding one, reads them all.
+/// The most bytes of one inode's xattrs. On fjall, listing them reads them all.
 const XATTR_BYTES_MAX: u64 = if cfg!(test) { 1 << 20 } else { 64 << 20 };
 /// The same for a directory with a quota, whose counters leave them out, and the first batch version with
 /// that limit. The largest value fits.

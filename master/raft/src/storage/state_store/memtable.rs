@@ -8,7 +8,7 @@
 use super::cache_stats::CacheHits;
 use super::layers::{self, Layers, MANY_ROWS, row_bytes, row_count};
 use super::sled_kv::SledKv;
-use crate::state::kv::{Each, Over, Skip};
+use crate::state::kv::{Each, EachKey, Over, Skip};
 use crate::state::{Kv, WriteSet};
 use crate::storage::disk_reserve::{DiskReserve, is_full};
 use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
@@ -411,6 +411,10 @@ impl Kv for Frozen<'_> {
         self.read(|rows| rows.scan(from, to, each))
     }
 
+    fn scan_keys(&self, from: &[u8], to: &[u8], each: &mut EachKey<'_>) -> io::Result<()> {
+        self.read(|rows| rows.scan_keys(from, to, each))
+    }
+
     fn last(&self, from: &[u8], to: &[u8], skip: &Skip<'_>) -> io::Result<Option<(Vec<u8>, Vec<u8>)>> {
         self.read(|rows| rows.last(from, to, skip))
     }
@@ -443,6 +447,10 @@ impl Kv for Memtable {
 
     fn scan(&self, from: &[u8], to: &[u8], each: &mut Each<'_>) -> io::Result<()> {
         self.inner.with_frozen(|rows| rows.scan(from, to, each))
+    }
+
+    fn scan_keys(&self, from: &[u8], to: &[u8], each: &mut EachKey<'_>) -> io::Result<()> {
+        self.inner.with_frozen(|rows| rows.scan_keys(from, to, each))
     }
 
     fn last(&self, from: &[u8], to: &[u8], skip: &Skip<'_>) -> io::Result<Option<(Vec<u8>, Vec<u8>)>> {
@@ -519,6 +527,39 @@ mod tests {
             assert!(begun.elapsed() < Duration::from_secs(30), "sled does not let go of its files");
             thread::sleep(Duration::from_millis(1));
         }
+    }
+
+    #[test]
+    fn a_scan_of_keys_leaves_the_rest_of_long_rows_on_disk() {
+        use crate::storage::state_store::StateStore;
+        use crate::storage::state_store::cache_stats::read_calls;
+
+        const ROWS: u8 = 200;
+
+        let dir = tempfile::tempdir().unwrap();
+        let (store, _) = SledKv::open(dir.path(), CACHE).unwrap();
+        store.replace(&mut (0..ROWS).map(|key| Ok((vec![7, key], vec![key; 16 << 10])))).unwrap();
+        store.close().unwrap();
+
+        let store = StateStore::Disk(open(dir.path()));
+        let mut keys = 0;
+        let mut count = |_: &[u8]| {
+            keys += 1;
+            ControlFlow::Continue(())
+        };
+        let start = read_calls().unwrap();
+        store.scan_keys(&[7], &[8], &mut count).unwrap();
+        at_one_moment(&store, |kv| kv.scan_keys(&[7], &[8], &mut count)).unwrap();
+        let middle = read_calls().unwrap();
+        store.scan(&[7], &[8], &mut |_, _| ControlFlow::Continue(())).unwrap();
+
+        let for_keys = middle - start;
+        let for_values = read_calls().unwrap() - middle;
+        assert_eq!(keys, 2 * u32::from(ROWS));
+        assert!(
+            for_keys < for_values,
+            "{for_keys} read calls for the keys, {for_values} more for the values"
+        );
     }
 
     #[test]

@@ -15,7 +15,7 @@ use super::checkpoint::{CheckpointData, RowIter};
 use super::raft_meta::{self, AppliedRow, LogId, StoredMembership};
 #[cfg(any(test, feature = "sim"))]
 use super::sim::SimStorage;
-use crate::state::kv::{Each, Skip};
+use crate::state::kv::{Each, EachKey, Skip};
 use crate::state::{Kv, WriteSet, keys};
 use crate::storage::cold_reads::Watched;
 use cache_stats::CacheHits;
@@ -200,6 +200,9 @@ impl Kv for StateStore {
     }
     fn scan(&self, from: &[u8], to: &[u8], each: &mut Each<'_>) -> io::Result<()> {
         Watched(self.inner()).scan(from, to, each)
+    }
+    fn scan_keys(&self, from: &[u8], to: &[u8], each: &mut EachKey<'_>) -> io::Result<()> {
+        Watched(self.inner()).scan_keys(from, to, each)
     }
     fn last(&self, from: &[u8], to: &[u8], skip: &Skip<'_>) -> io::Result<Option<(Vec<u8>, Vec<u8>)>> {
         Watched(self.inner()).last(from, to, skip)

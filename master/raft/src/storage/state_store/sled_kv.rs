@@ -8,7 +8,7 @@
 use super::cache_stats::{CacheHits, Watch};
 use super::long_rows::{self, LongRows};
 use super::redo_journal;
-use crate::state::kv::{Each, Key, Skip, Write};
+use crate::state::kv::{Each, EachKey, Key, Skip, Write};
 use crate::state::{Kv, WriteSet};
 use crate::storage::disk_reserve::{DiskReserve, SpaceLevel};
 use crate::storage::files::{replace_file, sync_dir};
@@ -18,6 +18,7 @@ use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -335,6 +336,32 @@ impl SledKv {
         self.reads.of(|| self.with_opened(read))
     }
 
+    /// Visits the rows of a range as sled has them, without the further pieces of long values.
+    fn scan_stored(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        mut each: impl FnMut(&Opened, &[u8], &[u8]) -> io::Result<ControlFlow<()>>,
+    ) -> io::Result<()> {
+        let to = long_rows::below_pieces(to);
+        if from >= to {
+            return Ok(());
+        }
+
+        self.sampled_read(|opened| {
+            if opened.ends.is_range_empty(from, to) {
+                return Ok(());
+            }
+            for row in opened.db.range(from..to) {
+                let (key, stored) = row.map_err(sled_error)?;
+                if each(opened, &key, &stored)?.is_break() {
+                    break;
+                }
+            }
+            Ok(())
+        })
+    }
+
     /// The cache hits among the sampled lookups.
     pub fn cache_hits(&self) -> CacheHits {
         self.reads.hits()
@@ -533,23 +560,11 @@ impl Kv for SledKv {
     }
 
     fn scan(&self, from: &[u8], to: &[u8], each: &mut Each<'_>) -> io::Result<()> {
-        let to = long_rows::below_pieces(to);
-        if from >= to {
-            return Ok(());
-        }
+        self.scan_stored(from, to, |opened, key, stored| Ok(each(key, &opened.value(key, stored)?)))
+    }
 
-        self.sampled_read(|opened| {
-            if opened.ends.is_range_empty(from, to) {
-                return Ok(());
-            }
-            for row in opened.db.range(from..to) {
-                let (key, value) = row.map_err(sled_error)?;
-                if each(&key, &opened.value(&key, &value)?).is_break() {
-                    break;
-                }
-            }
-            Ok(())
-        })
+    fn scan_keys(&self, from: &[u8], to: &[u8], each: &mut EachKey<'_>) -> io::Result<()> {
+        self.scan_stored(from, to, |_, key, _| Ok(each(key)))
     }
 
     fn last(&self, from: &[u8], to: &[u8], skip: &Skip<'_>) -> io::Result<Option<(Vec<u8>, Vec<u8>)>> {
@@ -593,7 +608,6 @@ mod tests {
     use crate::storage::state_store::cache_stats::read_calls;
     use long_rows::PIECE_BYTES;
     use proptest::prelude::*;
-    use std::ops::ControlFlow;
 
     const CACHE: u64 = 8 << 20;
 

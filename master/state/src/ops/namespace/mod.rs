@@ -10,3 +10,4 @@ pub mod storage_policy;
 pub mod trash;
 pub(crate) mod trash_listing;
 pub(crate) mod xattr;
+pub(crate) mod xattr_list;

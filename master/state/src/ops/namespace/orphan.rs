@@ -113,7 +113,7 @@ fn reap_one(s: &mut ApplyContext<'_>, ino: InodeNo, budget: usize) -> OpResult<u
         inode.set_mapped(ByteLen(inode.mapped.get() - row.length));
     }
 
-    let xattrs = s.tx.collect(&keys::xattrs(ino), budget - freed, |key, _| Ok(key.to_vec()))?;
+    let xattrs = s.tx.keys(&keys::xattrs(ino), budget - freed)?;
     freed += xattrs.len();
     for key in xattrs {
         s.tx.delete(key);

@@ -2,15 +2,16 @@
 //! stay in step with the mode.
 
 use super::storage_policy::Policy;
+use super::xattr_list;
 use crate::context::{ApplyContext, Caller, entry};
 use crate::keys;
 use crate::kv::Tx;
 use crate::ops::{edits, object_lock};
 use crate::permissions::acl::{self, Acl};
 use crate::permissions::{self, READ, SET_GID, STICKY, WRITE};
-use crate::rows::{Inode, OpResult, corrupt, refused};
+use crate::rows::{Inode, OpResult, refused};
 use dfs_proto::InodeNo;
-use dfs_proto::limits::{XATTR_LIST_MAX, XATTR_NAME_MAX, XATTR_VALUE_MAX};
+use dfs_proto::limits::{XATTR_NAME_MAX, XATTR_VALUE_MAX};
 use dfs_proto::posix::attr::{CAPABILITY, FLAG_APPEND, FLAG_IMMUTABLE};
 use dfs_proto::posix::capabilities::Capability;
 use dfs_proto::tree::EDITS_XATTR;
@@ -129,10 +130,7 @@ fn set_plain(s: &mut ApplyContext<'_>, inode: &mut Inode, op: &v1::SetXattr) -> 
     }
 
     if !exists {
-        let listed: usize = names(&s.tx, inode.ino())?.iter().map(|name| name.len() + 1).sum();
-        if listed + op.name.len() + 1 > XATTR_LIST_MAX {
-            return refused(ErrorCode::ErrorNoSpace, "the inode has too many attributes");
-        }
+        xattr_list::add(s, inode, &op.name)?;
     }
 
     s.tx.put_xattr(inode.ino(), &op.name, &op.value)?;
@@ -204,7 +202,7 @@ pub fn remove(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::RemoveXattr) -
         Space::AccessAcl => inode.attr.has_acl = false,
         Space::DefaultAcl => inode.attr.has_default_acl = false,
         Space::User | Space::Trusted | Space::Security if !found => return Err(ErrorCode::ErrorNoData.into()),
-        Space::User | Space::Trusted | Space::Security => {}
+        Space::User | Space::Trusted | Space::Security => xattr_list::remove(&mut inode, &op.name),
     }
 
     inode.attr.has_capability &= op.name.as_ref() != CAPABILITY;
@@ -225,18 +223,9 @@ pub fn value(tx: &Tx<'_>, inode: &Inode, name: &[u8]) -> OpResult<Option<Vec<u8>
     }
 }
 
-/// The names of an inode's attributes, in order.
-pub fn names(tx: &Tx<'_>, ino: InodeNo) -> io::Result<Vec<Vec<u8>>> {
-    let parts = tx.collect(&keys::xattrs(ino), usize::MAX, |key, _| match keys::xattr_name(key) {
-        Some((name, part)) => Ok((part == 0).then(|| name.to_vec())),
-        None => Err(corrupt(key, "an attribute's key without a part")),
-    })?;
-    Ok(parts.into_iter().flatten().collect())
-}
-
 /// The names that the caller may see.
 pub fn visible_names(tx: &Tx<'_>, cred: &Cred, ino: InodeNo) -> io::Result<Vec<Vec<u8>>> {
-    let mut names = names(tx, ino)?;
+    let mut names = xattr_list::names(tx, ino)?;
     names.retain(|name| permissions::is_root(cred) || !name.starts_with(b"trusted."));
     Ok(names)
 }

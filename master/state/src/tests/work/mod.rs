@@ -1,6 +1,7 @@
 //! Tests of the depth limit, and of the work of log entries by the rows that they read.
 
 mod row_counts;
+mod xattrs;
 
 use super::*;
 use crate::work::{ENTRY, Estimator};
