@@ -82,6 +82,12 @@ pub struct Fetcher<'f> {
 
 impl Fetcher<'_> {
     pub async fn page(&self, changes: Vec<SnapshotChange>) -> Result<(Vec<Update>, Vec<MissingFile>)> {
+        if self.compares_all
+            && let Some(root) = self.earlier.first()
+        {
+            self.target.cache_directories(*root, &changes).await?;
+        }
+
         let fetched = try_join_all(changes.into_iter().map(|change| self.change(change))).await?;
         let (updates, missing): (_, Vec<_>) = fetched.into_iter().unzip();
         Ok((updates, missing.into_iter().flatten().collect()))

@@ -78,7 +78,8 @@ pub(crate) async fn run(source: &Site, claim: &mut Claim, link: &Link, received:
     let lacking: BTreeMap<_, _> = lacking.into_iter().map(|file| (file.ino, file.offset)).collect();
 
     let snapshots = target.snapshots().await?;
-    let mut earlier = vec![base.as_ref().map_or(name.with(Role::Scratch), |base| base.snapshot.clone())];
+    let scratch = name.with(Role::Scratch);
+    let mut earlier = vec![base.as_ref().map_or(&scratch, |base| &base.snapshot).clone()];
     earlier.extend(claim.row.last_complete.as_ref().map(|pass| pass.snapshot.clone()));
     earlier.dedup();
     let fetcher = Fetcher {
@@ -104,6 +105,9 @@ pub(crate) async fn run(source: &Site, claim: &mut Claim, link: &Link, received:
         saved_at: Instant::now(),
     };
     pass.applier.too_deep.set(too_deep);
+    if base.is_none() && snapshots.contains_key(&scratch) {
+        pass.applier.reuse_inodes_of(&scratch).await?;
+    }
     pass.run_stages(base.map_or(0, |base| base.source_root), &lacking).await?;
     pass.finish(own, name).await
 }
@@ -111,11 +115,11 @@ pub(crate) async fn run(source: &Site, claim: &mut Claim, link: &Link, received:
 impl<'p> Pass<'p> {
     /// `lacking`: the files that the base lacks, with their unreadable offsets.
     async fn run_stages(&mut self, old: u64, lacking: &BTreeMap<u64, u64>) -> Result {
-        let Fetcher { source, target, .. } = *self.fetcher;
+        let Fetcher { source, target, link, .. } = *self.fetcher;
         loop {
             let next = match self.progress.stage() {
                 Stage::Clearing => {
-                    clear::clear(target, target.dir, source, Some(self.root)).await?;
+                    clear::clear(target, source, link, self.root).await?;
                     Stage::Changes
                 }
                 Stage::Changes => {

@@ -7,13 +7,18 @@ use dfs_client::{Client, ClientConfig, OpenFile, OpenFlags};
 use dfs_proto::mirror::SESSION_NAME;
 use dfs_proto::v1::tree_query::Topic;
 use dfs_proto::v1::{
-    self, Attr, ChangePage, ChangesQuery, Cred, ErrorCode, MirrorPass, MirrorRow, mirror_change, tree_change,
+    self, Attr, ChangePage, ChangesQuery, Cred, ErrorCode, MirrorPass, MirrorRow, SnapshotChange,
+    mirror_change, tree_change,
 };
 use dfs_proto::{FsError, FsResult, InodeNo};
-use futures::Stream;
-use std::collections::BTreeMap;
+use futures::{Stream, StreamExt, TryStreamExt};
+use std::collections::{BTreeMap, BTreeSet};
+use tokio::sync::Semaphore;
 
 const WRITE_MEMORY: u64 = 64 << 20;
+/// The xattrs of one inode that are worked on at a time.
+const XATTRS_AT_ONCE: usize = 32;
+const DIRECTORIES_AT_ONCE: usize = 32;
 pub(crate) static ROOT: Cred = Cred { uid: 0, gid: 0, groups: Vec::new() };
 
 #[derive(Clone)]
@@ -61,6 +66,29 @@ pub(crate) fn unless<T>(code: ErrorCode, result: FsResult<T>) -> FsResult<Option
         Err(error) if error.code == code => Ok(None),
         result => result.map(Some),
     }
+}
+
+/// The directory and the name of a change's path.
+pub(crate) fn split_path(path: &[u8]) -> (&[u8], &[u8]) {
+    match path.iter().rposition(|byte| *byte == b'/') {
+        Some(slash) => (&path[..slash], &path[slash + 1..]),
+        None => (&[], path),
+    }
+}
+
+/// Works on an inode's xattrs concurrently, since each may take a round trip. `room` bounds the values of all
+/// inodes that are in flight.
+pub(crate) async fn for_each_xattr<'n>(
+    room: &Semaphore,
+    names: impl Iterator<Item = &'n Bytes>,
+    work: impl AsyncFn(&Bytes) -> Result,
+) -> Result {
+    let work = &work;
+    let in_turn = |name| async move {
+        let _room = room.acquire().await;
+        Box::pin(work(name)).await
+    };
+    futures::stream::iter(names).map(Ok).try_for_each_concurrent(XATTRS_AT_ONCE, in_turn).await
 }
 
 /// The settings for a client of the source. Each byte is read once, so a cache would only fetch too much.
@@ -173,6 +201,13 @@ impl Site {
 
     pub(crate) async fn find(&self, from: Attr, path: &[u8]) -> FsResult<Option<Attr>> {
         History { client: &self.client, cred: &ROOT }.find_below(from, path).await
+    }
+
+    /// Caches the directories of some changes. Concurrent calls of [`Site::find`] would each look them up.
+    pub(crate) async fn cache_directories(&self, from: Attr, changes: &[SnapshotChange]) -> FsResult<()> {
+        let dirs: BTreeSet<_> = changes.iter().map(|change| split_path(&change.path).0).collect();
+        let find = async |dir: &[u8]| self.find(from, dir).await.map(drop);
+        futures::stream::iter(dirs).map(Ok).try_for_each_concurrent(DIRECTORIES_AT_ONCE, find).await
     }
 
     pub(crate) async fn with_file<T>(&self, ino: u64, work: impl AsyncFnOnce(&OpenFile) -> T) -> FsResult<T> {

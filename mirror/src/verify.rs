@@ -6,7 +6,7 @@ use crate::fetch::{self, ReadError};
 use crate::link::{Link, PIECE};
 use crate::plan::admission;
 use crate::plan::names::{Name, Role};
-use crate::site::{ROOT, Site, unless};
+use crate::site::{ROOT, Site, for_each_xattr, unless};
 use bytes::Bytes;
 use dfs_client::{OpenFile, SeekKind};
 use dfs_proto::object_lock::FLAG_PINNED;
@@ -16,10 +16,11 @@ use dfs_proto::v1::{
 use dfs_proto::{FsResult, InodeNo};
 use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt};
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::pin::pin;
+use tokio::sync::Semaphore;
 
 const FILES_AT_ONCE: usize = 256;
 /// How long the mirror spares the snapshots of a verification that was killed.
@@ -87,6 +88,7 @@ async fn compare(source: &Site, target: &Site, link: &Link, pass: &MirrorPass) -
         link,
         root: target.snapshot(&pass.snapshot).await?.root,
         has_list: pass.missing_files > 0,
+        xattr_room: Semaphore::new(FILES_AT_ONCE),
         links: RefCell::default(),
         found: Verified { snapshot: pass.snapshot.clone(), ..Verified::default() }.into(),
     };
@@ -135,6 +137,7 @@ struct Comparison<'c> {
     root: Attr,
     /// The root has the list of missing files.
     has_list: bool,
+    xattr_room: Semaphore,
     /// For files with several names: the copy of each original, and the original of each copy.
     links: RefCell<[BTreeMap<u64, u64>; 2]>,
     found: RefCell<Verified>,
@@ -205,14 +208,16 @@ impl Comparison<'_> {
             return Ok(false);
         }
 
-        for name in &names {
-            if self.source.xattr(original, contents, name).await?
-                != client.getxattr(&ROOT, InodeNo(copy.ino), name).await?
-            {
-                return Ok(false);
+        let are_equal = Cell::new(true);
+        let compare = async |name: &Bytes| {
+            let value = self.source.xattr(original, contents, name).await?;
+            if value != client.getxattr(&ROOT, InodeNo(copy.ino), name).await? {
+                are_equal.set(false);
             }
-        }
-        Ok(true)
+            Ok(())
+        };
+        for_each_xattr(&self.xattr_room, names.iter(), compare).await?;
+        Ok(are_equal.get())
     }
 
     async fn data(

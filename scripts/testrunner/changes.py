@@ -74,7 +74,7 @@ RULES: dict[str, list[str]] = {
     "cli/*": ["commands", "cluster/cli", "compatibility/json", "compatibility/generated"],
     "cli/src/local/*": ["cluster/homes"],
     "cli/src/machine_files/*": ["install/three_machines"],
-    "mirror/*": ["mirror/passes", "mirror/failover"],
+    "mirror/*": ["mirror/passes", "mirror/comparison", "mirror/failover"],
     "csi/*": ["kubernetes/driver", "kubernetes/restarts", "kubernetes/security"],
     "gateway/src/*": ["gateway/guards", "compatibility/generated"],
     "gateway/src/s3/*": ["gateway/s3", "gateway/versions", "gateway/object_lock", "gateway/acls"],

@@ -1,41 +1,50 @@
 //! Gives one inode of the target the data and the attributes of a change. The storage policy stays the
 //! target's own.
 
-use super::{Content, Piece, Update};
+use super::{Applier, Content, Piece, Update};
 use crate::error::Result;
-use crate::site::{ROOT, Site, unless};
+use crate::site::{ROOT, Site, for_each_xattr, unless};
+use bytes::Bytes;
 use dfs_client::{OpenFile, OpenFlags, Privileges};
 use dfs_proto::object_lock::FLAG_PINNED;
 use dfs_proto::posix::attr::{CAPABILITY, FLAG_APPEND, FLAG_IMMUTABLE};
 use dfs_proto::v1::snapshot_change::Action;
 use dfs_proto::v1::{Attr, ChangedContents, ErrorCode, Kind, SetAttr};
 use dfs_proto::{FsError, FsResult, InodeNo};
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
+use tokio::sync::Semaphore;
 
 /// `file`: the inode, if it is open for writing.
 pub async fn apply(
-    target: &Site,
-    origin: &Site,
+    applier: &Applier<'_>,
     ino: InodeNo,
     mut file: Option<Arc<OpenFile>>,
     update: &Update,
 ) -> Result {
     let Some(contents) = &update.change.contents else { return Ok(()) };
     let wanted = update.change.attr.unwrap_or_default();
-    let mut inode = Inode { target, origin, present: target.client.getattr(ino).await?, wanted, contents };
+    let Applier { target, origin, xattr_room, .. } = applier;
+    let present = target.client.getattr(ino).await?;
+    let mut inode = Inode { target, origin, xattr_room, present, wanted, contents };
     if update.change.action() == Action::Permissions {
         return inode.set_permissions(SetAttr::default()).await;
     }
 
-    if file.is_none() && !contents.ranges.is_empty() {
+    let pieces: Vec<_> = update.pieces.iter().filter(|piece| !applier.has_piece(ino, piece)).collect();
+    let is_written = !pieces.is_empty() || contents.ranges.iter().any(|range| range.is_hole);
+    if file.is_none() && is_written {
+        if update.change.action() == Action::Added {
+            inode.mask_acl().await?;
+        }
         file = Some(inode.open().await?);
     }
     if let Some(file) = &file {
-        inode.write(file, &update.pieces).await?;
+        inode.write(file, &pieces).await?;
     }
     if !contents.continues {
-        inode.finish().await?;
+        inode.finish(is_written).await?;
     }
 
     // Only now, so that the attributes travel in the commit of the data.
@@ -48,6 +57,7 @@ pub async fn apply(
 struct Inode<'i> {
     target: &'i Site,
     origin: &'i Site,
+    xattr_room: &'i Semaphore,
     present: Attr,
     wanted: Attr,
     contents: &'i ChangedContents,
@@ -71,12 +81,20 @@ impl Inode<'_> {
         self.set(SetAttr { flags: differs.then_some(flags & !FLAG_PINNED), ..SetAttr::default() }).await
     }
 
+    /// A file that has stayed in a full comparison may have another ACL than the source's.
+    async fn mask_acl(&mut self) -> FsResult<()> {
+        if !self.present.has_acl || self.present.mode & 0o077 == 0 {
+            return Ok(());
+        }
+        self.set(SetAttr { mode: Some(self.present.mode & 0o700), ..SetAttr::default() }).await
+    }
+
     async fn open(&mut self) -> FsResult<Arc<OpenFile>> {
         self.set_flags(self.present.flags & !(FLAG_IMMUTABLE | FLAG_APPEND)).await?;
         self.target.client.open(&ROOT, self.ino(), OpenFlags { write: true, ..OpenFlags::default() }).await
     }
 
-    async fn write(&mut self, file: &OpenFile, pieces: &[Piece]) -> FsResult<()> {
+    async fn write(&mut self, file: &OpenFile, pieces: &[&Piece]) -> FsResult<()> {
         let client = &self.target.client;
         for hole in self.contents.ranges.iter().filter(|range| range.is_hole) {
             client
@@ -119,12 +137,11 @@ impl Inode<'_> {
         Ok(())
     }
 
-    async fn finish(&mut self) -> Result {
+    async fn finish(&mut self, is_written: bool) -> Result {
         let Attr { size, atime, mtime, flags, .. } = self.wanted;
         let is_resized = self.wanted.kind() == Kind::File && size != self.present.size;
         self.set(SetAttr { size: is_resized.then_some(size), ..SetAttr::default() }).await?;
 
-        let is_written = !self.contents.ranges.is_empty();
         let has_times = !is_written && (atime, mtime) == (self.present.atime, self.present.mtime);
         self.set_permissions(if has_times {
             SetAttr::default()
@@ -162,18 +179,23 @@ impl Inode<'_> {
         let names = self.origin.xattr_names(&self.wanted, self.contents).await?;
 
         let present = client.listxattr(&ROOT, self.ino()).await?;
-        for name in present.iter().filter(|name| !names.contains(name)) {
+        let wanted: BTreeSet<_> = names.iter().collect();
+        let remove = async |name: &Bytes| {
             unless(ErrorCode::ErrorNoData, client.removexattr(&ROOT, self.ino(), name).await)?;
-        }
+            Ok(())
+        };
+        for_each_xattr(self.xattr_room, present.iter().filter(|name| !wanted.contains(name)), remove).await?;
 
-        for name in &names {
+        let present: BTreeSet<_> = present.iter().collect();
+        let copy = async |name: &Bytes| {
             let value = self.origin.xattr(&self.wanted, self.contents, name).await?;
             // The commit of buffered data may still clear a capability.
             let may_stay = present.contains(name) && name != CAPABILITY;
             if !may_stay || client.getxattr(&ROOT, self.ino(), name).await? != value {
                 client.setxattr(&ROOT, self.ino(), name, &value, false, false).await?;
             }
-        }
-        Ok(())
+            Ok(())
+        };
+        for_each_xattr(self.xattr_room, names.iter(), copy).await
     }
 }

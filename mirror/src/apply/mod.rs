@@ -25,9 +25,9 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, Semaphore};
 
-/// The inodes that are changed at a time.
+/// The inodes that are changed at a time, and the xattrs.
 const AT_ONCE: usize = 64;
 
 pub enum Content {
@@ -116,12 +116,34 @@ fn diverged() -> FsError {
     FsError::new(ErrorCode::ErrorConflict, "the tree does not match the last pass: use --resync")
 }
 
+/// A snapshot of the target.
+struct TargetSnapshot {
+    root: InodeNo,
+    /// The upper halves of its inode numbers, with those in the tree.
+    blocks: Vec<(u64, u64)>,
+}
+
+impl TargetSnapshot {
+    async fn named(target: &Site, name: &str) -> FsResult<Self> {
+        let (root, blocks) = target.client.snapshot_root_as(&ROOT, target.dir, name.as_bytes()).await?;
+        Ok(Self { root, blocks })
+    }
+
+    /// The inode of the tree that one of this snapshot shows.
+    fn in_tree(&self, InodeNo(shown): InodeNo) -> Option<InodeNo> {
+        let (_, block) = self.blocks.iter().find(|(upper, _)| *upper == shown >> 32)?;
+        Some(InodeNo(block << 32 | shown & u64::from(u32::MAX)))
+    }
+}
+
 pub struct Applier<'a> {
     target: &'a Site,
     /// The cluster of the change list.
     origin: &'a Site,
-    /// The base's root, and the upper halves of its inode numbers with those in the tree.
-    base: Option<(InodeNo, Vec<(u64, u64)>)>,
+    base: Option<TargetSnapshot>,
+    /// The tree before a full comparison.
+    scratch: Option<TargetSnapshot>,
+    xattr_room: Semaphore,
     staging_name: String,
     staging: OnceCell<InodeNo>,
     turns: DirectoryTurns,
@@ -133,18 +155,26 @@ pub struct Applier<'a> {
 impl<'a> Applier<'a> {
     pub async fn new(target: &'a Site, origin: &'a Site, base: Option<&str>, nonce: u64) -> FsResult<Self> {
         let base = match base {
-            Some(name) => Some(target.client.snapshot_root_as(&ROOT, target.dir, name.as_bytes()).await?),
+            Some(name) => Some(TargetSnapshot::named(target, name).await?),
             None => None,
         };
         Ok(Self {
             target,
             origin,
             base,
+            scratch: None,
+            xattr_room: Semaphore::new(AT_ONCE),
             staging_name: names::staging(nonce),
             staging: OnceCell::new(),
             turns: DirectoryTurns::default(),
             too_deep: Cell::new(None),
         })
+    }
+
+    /// For a full comparison: most names exist, and their files still have the data of this snapshot.
+    pub async fn reuse_inodes_of(&mut self, scratch: &str) -> FsResult<()> {
+        self.scratch = Some(TargetSnapshot::named(self.target, scratch).await?);
+        Ok(())
     }
 
     pub fn judge(&self, change: &SnapshotChange) -> Verdict {
@@ -187,7 +217,7 @@ impl<'a> Applier<'a> {
             Verdict::CompareEverything => Err(Error::NeedsFullComparison),
             Verdict::ApplyWithoutName => {
                 let (ino, file) = self.create_staged(change).await?;
-                contents::apply(self.target, self.origin, ino, file, update).await
+                contents::apply(self, ino, file, update).await
             }
         };
 
@@ -213,7 +243,15 @@ impl<'a> Applier<'a> {
             (Action::Added, None) => self.add(change).await?,
             (Action::Permissions | Action::Updated, _) => (self.resolve(change, 0).await?, None),
         };
-        contents::apply(self.target, self.origin, ino, file, update).await
+        contents::apply(self, ino, file, update).await
+    }
+
+    /// Whether a file has stayed in the tree with the data of this piece.
+    fn has_piece(&self, ino: InodeNo, piece: &Piece) -> bool {
+        match (&self.scratch, &piece.content) {
+            (Some(scratch), Content::CloneOf(from)) => scratch.in_tree(*from) == Some(ino),
+            _ => false,
+        }
     }
 
     async fn descend(&self, mut ino: InodeNo, names: &[&[u8]]) -> FsResult<InodeNo> {
@@ -237,10 +275,8 @@ impl<'a> Applier<'a> {
             return Ok(self.target.dir);
         }
 
-        let (root, blocks) = self.base.as_ref().ok_or_else(diverged)?;
-        let shown = self.descend(*root, &names_of(old_path)?).await?.get();
-        let (_, block) = blocks.iter().find(|(upper, _)| *upper == shown >> 32).ok_or_else(diverged)?;
-        Ok(InodeNo(block << 32 | shown & u64::from(u32::MAX)))
+        let base = self.base.as_ref().ok_or_else(diverged)?;
+        base.in_tree(self.descend(base.root, &names_of(old_path)?).await?).ok_or_else(diverged)
     }
 
     /// The inode at a change's path, without its last `omitted` names.
@@ -338,7 +374,8 @@ impl<'a> Applier<'a> {
         self.create(staging, &staged, creation(change)).await
     }
 
-    /// Creates an inode that only root can use, or finds the one that an earlier attempt has created.
+    /// Creates an inode that only root can use, or finds the one that has stayed or that an earlier attempt has
+    /// created.
     async fn create(
         &self,
         dir: InodeNo,
@@ -347,6 +384,17 @@ impl<'a> Applier<'a> {
     ) -> FsResult<(InodeNo, Option<Arc<OpenFile>>)> {
         let client = &self.target.client;
         let kind = new.kind;
+        let reuse = |present: Attr| {
+            if present.kind == kind { Ok((InodeNo(present.ino), None)) } else { Err(diverged()) }
+        };
+
+        // A refused create would be a log entry.
+        if self.scratch.is_some()
+            && let Some(present) = unless(ErrorCode::ErrorNotFound, client.lookup(&ROOT, dir, name).await)?
+        {
+            return reuse(present);
+        }
+
         let mode = if new.kind() == Kind::Symlink { 0o777 } else { 0o700 };
         let new =
             Create { parent: dir.get(), name: Bytes::copy_from_slice(name), mode, exclusive: true, ..new };
@@ -363,8 +411,7 @@ impl<'a> Applier<'a> {
             return Ok(created);
         }
 
-        let present = client.lookup(&ROOT, dir, name).await?;
-        if present.kind == kind { Ok((InodeNo(present.ino), None)) } else { Err(diverged()) }
+        reuse(client.lookup(&ROOT, dir, name).await?)
     }
 
     /// Takes a change from the list of a file's names, and removes that name instead of adding it.
@@ -383,9 +430,8 @@ impl<'a> Applier<'a> {
     /// Removes the staging directory, and gives the target the times of the new snapshot's root.
     pub async fn finish(&self, root: &Attr) -> Result {
         let name = self.staging_name.as_bytes();
-        if let Some(staging) = self.child(self.target.dir, name).await? {
-            clear::clear(self.target, staging, self.origin, None).await?;
-            self.target.client.rmdir(&ROOT, self.target.dir, name).await?;
+        if self.child(self.target.dir, name).await?.is_some() {
+            clear::remove_tree(self.target, self.target.dir, name).await?;
         }
         Ok(self.set_times(self.target.dir, root).await?)
     }

@@ -4,3 +4,4 @@ pub mod admission;
 pub mod depth;
 pub mod names;
 pub mod retention;
+pub mod reuse;
