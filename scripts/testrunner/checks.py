@@ -12,7 +12,7 @@ from .paths import CACHE, ROOT
 EXEMPT = Path(__file__).with_name("lint-exempt.txt")
 FORMATTERS = ["format", "buf", "prettier"]
 LINTERS = ["clippy", "doc", "docs", "layout", "shellcheck", "ruff", "mypy", "eslint", "tsc"]
-GATE = [*FORMATTERS, *LINTERS, "units", "bench-table", "runner"]
+GATE = [*FORMATTERS, *LINTERS, "units", "benchmarks", "runner"]
 FULL = [*GATE, "deny", "arm64"]
 # The parts that run the built programs, from DFS_BIN_DIR.
 NEED_PROGRAMS = {"check/docs"}
@@ -79,8 +79,9 @@ def part(check: str, processors: int) -> Part:
             program = "systemd-analyze"
             tools.debian({program: "systemd"})
             command = [str(ROOT / "tests/checks/units.sh")]
-        case "bench-table":
-            command = [str(ROOT / "scripts/bench-table"), "--self-test"]
+        case "benchmarks":
+            command = ["python3", "-B", "tests/checks/benchmarks.py"]
+            env = {"PYTHONPATH": os.pathsep.join(str(ROOT / folder) for folder in (".", "tests", "scripts"))}
         case "runner":
             command = ["python3", "-B", "tests/checks/runner.py"]
             env = {"PYTHONPATH": os.fspath(ROOT / "scripts")}

@@ -32,6 +32,8 @@ FULL_ONLY |= {"kubernetes/cluster"}
 FULL_ONLY |= {"console/long_export"}
 # It creates a million files.
 FULL_ONLY |= {"mount/memory"}
+# It starts a cluster for each benchmark.
+FULL_ONLY |= {"benchmarks/others"}
 # The tests of these parts mostly wait, so this many run at once.
 WORKERS = {"faults/outages": 12, "journal/replay": 5, "journal/safety": 3}
 # In the gate this part has only one test.
@@ -74,9 +76,12 @@ PODMAN = {name: name for name in ("mmdebstrap", "podman", "runc", "iptables", "h
 PODMAN |= {f"/usr/lib/podman/{name}": name for name in ("netavark", "aardvark-dns")}
 CONTAINERD = {name: name for name in ("containerd", "runc", "iptables")}
 CONTAINERD |= {"/usr/lib/cni/bridge": "containernetworking-plugins", "busybox": "busybox-static"}
+SAMBA = {"smbd": "samba", "/usr/lib/*/samba/vfs/shadow_copy2.so": "samba-vfs-modules", "smbclient": "smbclient"}
 # Installed only for the scenario that needs them.
 EXTRA_PACKAGES = {
     "backups/automatic": {"faketime": "faketime"},
+    "benchmarks/everyday": {"git": "git"},
+    "benchmarks/others": SAMBA | {name: name for name in ("fio", "git", "rclone")} | {"/usr/bin/pip3": "python3-pip"},
     "compatibility/migration_of_release": {"faketime": "faketime"},
     "commands/archive": {"setcap": "libcap2-bin"},
     "everyday": {"git": "git", "/usr/bin/python3": "python3"},
@@ -85,11 +90,7 @@ EXTRA_PACKAGES = {
         "/usr/lib/*/ganesha/libfsalvfs.so": "nfs-ganesha-vfs",
         "nfs-ls": "libnfs-utils",
     },
-    "exports/smb": {
-        "smbd": "samba",
-        "/usr/lib/*/samba/vfs/shadow_copy2.so": "samba-vfs-modules",
-        "smbclient": "smbclient",
-    },
+    "exports/smb": SAMBA,
     "install/packages": PODMAN | {"lintian": "lintian"},
     "install/containers": PODMAN | {"podman-compose": "podman-compose"},
     "gateway/versions": {"faketime": "faketime"},

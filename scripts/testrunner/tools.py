@@ -59,14 +59,14 @@ def _apt(packages: list[str], *options: str) -> None:
                 subprocess.run(["systemctl", "disable", "--quiet", "--now", unit], timeout=INSTALL_SECONDS, check=False)
 
 
-def _is_installed(name: str) -> bool:
+def is_installed(name: str) -> bool:
     return bool(glob.glob(name) if os.path.isabs(name) else shutil.which(name))
 
 
 def debian(programs: dict[str, str], *, recommends: bool = True) -> None:
     """Installs the package of each program that is missing. An absolute pattern stands for any file."""
     options = [] if recommends else ["--no-install-recommends"]
-    _apt(sorted({package for program, package in programs.items() if not _is_installed(program)}), *options)
+    _apt(sorted({package for program, package in programs.items() if not is_installed(program)}), *options)
 
 
 def _add_to_path(directory: Path) -> None:

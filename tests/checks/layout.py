@@ -1,5 +1,6 @@
 """The source layout: no folder has more than 15 files, and no two sibling folders import each other."""
 
+import ast
 import re
 import tomllib
 import unittest
@@ -11,6 +12,7 @@ ROOT = Path(__file__).resolve().parents[2]
 FILES_MAX = 15
 ONE_FILE_PER_COMMAND = ROOT / "cli/src/commands"
 SOURCES = sorted([*ROOT.glob("*/src/**/*.rs"), *ROOT.glob("master/*/src/**/*.rs")])
+BENCHMARKS = sorted(ROOT.glob("bench/**/*.py"))
 
 
 def expand(tree):
@@ -75,10 +77,19 @@ def file_imports(folder):
     return graph
 
 
+def python_imports(file):
+    """The files that a module imports by relative names."""
+    for node in ast.walk(ast.parse(file.read_text())):
+        if isinstance(node, ast.ImportFrom) and node.level:
+            base = file.parents[node.level - 1].joinpath(*(node.module or "").split("."))
+            yield from (path.with_suffix(".py") for path in [base, *(base / alias.name for alias in node.names)])
+
+
 class Layout(unittest.TestCase):
     def test_folders_are_small(self):
-        sizes = Counter(file.parent for file in SOURCES if file.parent != ONE_FILE_PER_COMMAND)
+        sizes = Counter(file.parent for file in SOURCES + BENCHMARKS if file.parent != ONE_FILE_PER_COMMAND)
         self.assertIn(ROOT / "master/state/src", sizes)
+        self.assertIn(ROOT / "bench/suites", sizes)
         self.assertEqual({str(folder): size for folder, size in sizes.items() if size > FILES_MAX}, {})
 
     def test_no_two_folders_import_each_other(self):
@@ -105,6 +116,16 @@ class Layout(unittest.TestCase):
         self.assertIn(("commands", "status"), graph[("commands",)])
         self.assertIn(("context",), graph[("commands", "status")])
         TopologicalSorter(graph).prepare()
+
+    def test_the_files_and_the_folders_of_the_benchmarks_form_no_cycle(self):
+        files = {file: set(python_imports(file)) & set(BENCHMARKS) for file in BENCHMARKS}
+        self.assertIn(ROOT / "bench/suites/trees.py", files[ROOT / "bench/features/history.py"])
+        TopologicalSorter(files).prepare()
+
+        folders = defaultdict(set)
+        for file, used in files.items():
+            folders[file.parent] |= {other.parent for other in used} - {file.parent, ROOT / "bench"}
+        TopologicalSorter(folders).prepare()
 
     def test_references_are_resolved(self):
         text = "use super::{x, y::{Z as W}};\nfn f() { crate::q::r() } // crate::no\n#[cfg(test)]\nmod tests {\nuse crate::no;"

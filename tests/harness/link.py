@@ -1,6 +1,6 @@
 """Two networks, and a slow link between them for kernels without netem.
 
-A router passes each packet through scripts/peers/delay-line.c and then through a token bucket. TCP runs from
+A router passes each packet through tests/harness/delay-line.c and then through a token bucket. TCP runs from
 end to end, so its handshakes, windows and retransmissions are those of a real link.
 """
 
@@ -75,7 +75,7 @@ class Link:
         self.shape()
 
     def _start_delay_line(self, sandbox, program):
-        run("cc", "-O2", "-o", program, ROOT / "scripts/peers/delay-line.c")
+        run("cc", "-O2", "-o", program, ROOT / "tests/harness/delay-line.c")
         os.mkfifo(self.control)
         process = subprocess.Popen([program, "delay", self.control], stdin=subprocess.DEVNULL)
         sandbox.cleanup.callback(process.wait)

@@ -1,10 +1,8 @@
-#!/usr/bin/env python3
-"""bench-two-mounts DIR1 DIR2 [ROW...]: two mounts of one file system use the same directory. Prints "name value unit" a line.
+"""Two mounts work on the same files.
 
-Each workload runs for at most 4 s (2 s with QUICK=yes) and prints three rows: its rate, NAME_wrong (stale or otherwise wrong results)
-and NAME_slowest (its slowest call). Preparing files and verifying them through the other mount are not timed. Fairness has further rows:
-NAME_listings is the watcher's rate, and NAME_share is the slower mount's share of the work, at best 50 %.
-A workload that raises an error prints FAILED, and the exit status is 1. --list prints the names of the workloads.
+Each workload gives three rows: its rate, NAME_wrong (stale or otherwise wrong results) and NAME_slowest (its slowest call).
+Preparing files and verifying them through the other mount are not timed. Fairness has further rows: NAME_listings is the
+watcher's rate, and NAME_share is the slower mount's share of the work, at best 50 %.
 """
 
 import ctypes
@@ -12,34 +10,43 @@ import fcntl
 import multiprocessing
 import os
 import shutil
-import signal
 import subprocess
 import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
-from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
 from typing import ParamSpec, TypeVar
 
-SECONDS = 2 if os.environ.get("QUICK") == "yes" else 4
-# SIGALRM ends every process of a workload that takes longer.
-TIMEOUT_S = 120
-MIB = 1 << 20
+from .. import table
+from ..processes import MIB, in_process, in_processes
+from ..turn import Suite, Turn
+
 STRIPES_PER_MOUNT = 256
-# The number and size of the files that are removed or overwritten.
-FILES, FILE_BYTES = 1000, 4096
+# The size of the files that are removed or overwritten.
+FILE_BYTES = 4096
 # watched_create keeps this many files.
 WINDOW = 100
-# The files that exist before the first `ls -l`.
-LISTED_FILES = 3000
 # Progress of watched_create's writer, in memory shared with the forked watcher.
 CREATED = multiprocessing.RawValue(ctypes.c_long, 0)
 REMOVED = multiprocessing.RawValue(ctypes.c_long, 0)
 
 Arguments = ParamSpec("Arguments")
 Returned = TypeVar("Returned")
+
+
+@dataclass
+class Limits:
+    seconds: float = 4
+    # The files that are removed or overwritten.
+    files: int = 1000
+    # The files that exist before the first `ls -l`.
+    listed_files: int = 3000
+
+
+# Set in each workload's own process, from which its jobs inherit it.
+LIMITS = Limits()
 
 
 @dataclass
@@ -68,7 +75,7 @@ class Tally:
 
     def rounds(self, limit: int = sys.maxsize) -> Iterator[int]:
         began, number = time.monotonic(), 0
-        while self.seconds < SECONDS and number < limit:
+        while self.seconds < LIMITS.seconds and number < limit:
             yield number
             number += 1
             self.seconds = time.monotonic() - began
@@ -97,8 +104,7 @@ def read(path: str) -> bytes:
 
 def in_parallel(*jobs: Callable[[], Tally]) -> Tally:
     began = time.monotonic()
-    with ProcessPoolExecutor(len(jobs), multiprocessing.get_context("fork"), signal.alarm, (TIMEOUT_S,)) as pool:
-        tallies = [future.result() for future in [pool.submit(job) for job in jobs]]
+    tallies = in_processes(jobs)
     done = [each.done for each in tallies]
     return Tally(sum(done), sum(each.wrong for each in tallies), max(each.slowest for each in tallies), time.monotonic() - began, done)
 
@@ -190,17 +196,17 @@ def list_long(directory: str) -> Tally:
     tally = Tally()
     for _ in tally.rounds():
         lines = tally.call(subprocess.check_output, ["ls", "-l", directory]).count(b"\n")
-        tally.wrong += lines <= LISTED_FILES
+        tally.wrong += lines <= LIMITS.listed_files
         tally.done += lines - 1
     return tally
 
 
 def list_while_filled(writer: str, reader: str) -> Tally:
-    for number in range(LISTED_FILES):
-        Tally().write(f"{writer}/f{number}", content(number), sync=number == LISTED_FILES - 1)
+    for number in range(LIMITS.listed_files):
+        Tally().write(f"{writer}/f{number}", content(number), sync=number == LIMITS.listed_files - 1)
     tally = in_parallel(partial(fill, writer), partial(list_long, reader))
     created, tally.done = tally.done_by_job
-    tally.fairness["creates"] = created / SECONDS, "files/s"
+    tally.fairness["creates"] = created / LIMITS.seconds, "files/s"
     return tally
 
 
@@ -306,7 +312,7 @@ def locked_counter(first: str, second: str) -> Tally:
 
 
 def populate(directory: str) -> dict[str, bytes]:
-    files = {f"f{number}": content(number, FILE_BYTES) for number in range(FILES)} | {"synced": b"x"}
+    files = {f"f{number}": content(number, FILE_BYTES) for number in range(LIMITS.files)} | {"synced": b"x"}
     for name, data in files.items():
         Tally().write(f"{directory}/{name}", data, sync=name == "synced")
     return files
@@ -315,7 +321,7 @@ def populate(directory: str) -> dict[str, bytes]:
 def remove_others(first: str, second: str) -> Tally:
     """The second mount removes files that the first has written."""
     files, tally = populate(first), Tally()
-    for number in tally.rounds(FILES):
+    for number in tally.rounds(LIMITS.files):
         tally.call(os.unlink, f"{second}/f{number}")
         del files[f"f{number}"]
         tally.done += 1
@@ -326,7 +332,7 @@ def remove_others(first: str, second: str) -> Tally:
 
 def overwrite(files: dict[str, bytes], writer: str, reader: str) -> Tally:
     tally = Tally()
-    for number in tally.rounds(FILES):
+    for number in tally.rounds(LIMITS.files):
         files[f"f{number}"] = data = content(number, FILE_BYTES, b"y")
         tally.write(f"{writer}/f{number}", data)
         tally.done += 1
@@ -345,53 +351,50 @@ def overwrite_own(first: str, second: str) -> Tally:
     return overwrite(populate(first), writer=first, reader=second)
 
 
-WORKLOADS = [
-    (handoff, "rounds/s"),
-    (one_directory, "calls/s"),
-    (watched_create, "files/s"),
-    (ls_l_others, "files/s"),
-    (ls_l_own, "files/s"),
-    (shared_log, "lines/s"),
-    (shared_stripes, "MiB/s"),
-    (locked_counter, "rounds/s"),
-    (remove_others, "files/s"),
-    (overwrite_others, "files/s"),
-    (overwrite_own, "files/s"),
-]
-NAMES = [workload.__name__ for workload, _ in WORKLOADS]
+WORKLOADS: dict[Callable[[str, str], Tally], str] = {
+    handoff: "rounds/s",
+    one_directory: "calls/s",
+    watched_create: "files/s",
+    ls_l_others: "files/s",
+    ls_l_own: "files/s",
+    shared_log: "lines/s",
+    shared_stripes: "MiB/s",
+    locked_counter: "rounds/s",
+    remove_others: "files/s",
+    overwrite_others: "files/s",
+    overwrite_own: "files/s",
+}
 
 
-def main(mounts: list[str], wanted: list[str]) -> int:
-    if unknown := [name for name in wanted if name not in NAMES]:
-        print(f"bench-two-mounts: unknown row '{unknown[0]}'; the rows are {', '.join(NAMES)}", file=sys.stderr)
-        return 2
-    status = 0
-    for workload, unit in WORKLOADS:
+def run(workload: Callable[[str, str], Tally], limits: Limits, first: str, second: str) -> Tally:
+    vars(LIMITS).update(vars(limits))
+    CREATED.value = REMOVED.value = 0
+
+    os.mkdir(first)
+    tally = workload(first, second)
+    # A mount with a stale cache may also fail to remove the files.
+    shutil.rmtree(first, ignore_errors=tally.wrong > 0)
+    return tally
+
+
+def measure(turn: Turn) -> None:
+    limits = turn.options.amount(Limits(), Limits(seconds=2), Limits(0.2, 10, 10))
+    home = turn.make_home("two-mounts")
+    mounts = [turn.system.mount(name).path for name in ("first", "second")]
+
+    for workload, unit in WORKLOADS.items():
         name = workload.__name__
-        if name not in wanted:
+        if not turn.options.wants(name):
             continue
-        first, second = (f"{mount}/{name}.{os.getpid()}" for mount in mounts)
-        signal.alarm(TIMEOUT_S)
-        try:
-            os.mkdir(first)
-            tally = workload(first, second)
-            # A mount with a stale cache may also fail to remove the files.
-            shutil.rmtree(first, ignore_errors=tally.wrong > 0)
-        except OSError as error:
-            print(f"bench-two-mounts: {name}: {error}", file=sys.stderr)
-            print(name, "FAILED -", flush=True)
-            status = 1
-            continue
-        print(f"{name} {tally.done / tally.seconds:.1f} {unit}")
-        for suffix, (value, its_unit) in tally.fairness.items():
-            print(f"{name}_{suffix} {value:.1f} {its_unit}")
-        print(f"{name}_wrong {tally.wrong} wrong")
-        print(f"{name}_slowest {1000 * tally.slowest:.1f} max-ms", flush=True)
-    return status
+
+        with turn.attempt(name):
+            first, second = (f"{mount}/{home}/{name}" for mount in mounts)
+            tally = in_process(partial(run, workload, limits, first, second), turn.user)
+            turn.record(name, tally.done / tally.seconds, unit)
+            for suffix, figure in tally.fairness.items():
+                turn.record(f"{name}_{suffix}", *figure)
+            turn.record(f"{name}_wrong", tally.wrong, table.WRONG)
+            turn.record(f"{name}_slowest", 1000 * tally.slowest, "max-ms")
 
 
-if __name__ == "__main__":
-    if sys.argv[1:] == ["--list"]:
-        print(*NAMES, sep="\n")
-    else:
-        sys.exit(main(sys.argv[1:3], sys.argv[3:] or NAMES) if len(sys.argv) >= 3 else __doc__)
+SUITE = Suite(measure, table.by_system, rows=tuple(workload.__name__ for workload in WORKLOADS), needs_new_cluster=True)

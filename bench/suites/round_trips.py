@@ -1,28 +1,25 @@
-#!/usr/bin/env python3
-"""bench-round-trips DIR1 DIR2: the network round trips that common operations wait for, on two mounts of one file system.
+"""The network round trips that common operations wait for.
 
 Each operation is timed at two round-trip times. The slope of its median latency is the number of sequential round trips, including
 those between servers. Parallel requests count once, and background requests count only if a later operation waits for them.
-Operations repeat without pauses, as on a busy mount. Prints "name value round-trips" a line.
-
-scripts/bench --round-trips provides two shell commands. REMOUNT remounts DIR1. SET_RTT sets the round-trip time to RTT_US
-microseconds, and prints the measured time in milliseconds.
+Operations repeat without pauses, as on a busy mount.
 """
 
 import fcntl
+import itertools
 import os
-import signal
 import statistics
-import subprocess
-import sys
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
+
+from .. import table
+from ..processes import in_process
+from ..turn import Suite, Turn
 
 RTTS_US = (2000, 12000)
-SAMPLES = 3 if os.environ.get("QUICK") == "yes" else 5
-TIMEOUT_S = 180
 BLOCK = b"x" * 4096
 LARGE_FILE_BYTES = 4 << 20
 
@@ -30,8 +27,8 @@ LARGE_FILE_BYTES = 4 << 20
 class Stopwatch:
     """The latencies of all operations at one round-trip time."""
 
-    def __init__(self, rtt_s: float) -> None:
-        self.rtt_s = rtt_s
+    def __init__(self, samples: int) -> None:
+        self.samples = samples
         self.latencies: dict[str, list[float]] = defaultdict(list)
 
     @contextmanager
@@ -93,8 +90,8 @@ def private(timed: Stopwatch, directory: str) -> None:
 
     def repeat(name: str, operation: Callable[[int], object]) -> None:
         # The first call is not timed: it may wait for the previous operation's background requests.
-        operation(SAMPLES)
-        for number in range(SAMPLES):
+        operation(timed.samples)
+        for number in range(timed.samples):
             with timed(name):
                 operation(number)
 
@@ -120,8 +117,8 @@ def private(timed: Stopwatch, directory: str) -> None:
 
 
 def handoff(timed: Stopwatch, first: str, second: str) -> None:
-    """The steps of the row of scripts/bench-two-mounts."""
-    for number in range(SAMPLES):
+    """The steps of the row `handoff` of `two_mounts`."""
+    for number in range(timed.samples):
         with timed("handoff_write"):
             write(f"{first}/{number}")
         with timed("handoff_read"):
@@ -136,9 +133,9 @@ def foreign_files(timed: Stopwatch, first: str, second: str) -> None:
     """The second mount uses files that the first has written."""
     for name, operation in (("stat_others", os.stat), ("overwrite_others", write), ("remove_others", os.unlink)):
         os.mkdir(f"{first}/{name}")
-        for number in range(SAMPLES):
-            write(f"{first}/{name}/{number}", sync=number == SAMPLES - 1)
-        for number in range(SAMPLES):
+        for number in range(timed.samples):
+            write(f"{first}/{name}/{number}", sync=number == timed.samples - 1)
+        for number in range(timed.samples):
             with timed(name):
                 operation(f"{second}/{name}/{number}")
 
@@ -147,12 +144,12 @@ def shared_files(timed: Stopwatch, first: str, second: str) -> None:
     """The mounts take turns on a file that both have open."""
     write(f"{first}/log")
     with opened(f"{first}/log", os.O_WRONLY | os.O_APPEND) as one, opened(f"{second}/log", os.O_WRONLY | os.O_APPEND) as other:
-        for fd in (one, other) * SAMPLES:
+        for fd in (one, other) * timed.samples:
             with timed("shared_append"):
                 os.write(fd, BLOCK[:100])
     write(f"{first}/counter", BLOCK[:12])
     with opened(f"{first}/counter", os.O_RDWR) as one, opened(f"{second}/counter", os.O_RDWR) as other:
-        for fd in (one, other) * SAMPLES:
+        for fd in (one, other) * timed.samples:
             with timed("shared_lock"):
                 fcntl.lockf(fd, fcntl.LOCK_EX)
             with timed("shared_read_write"):
@@ -161,36 +158,37 @@ def shared_files(timed: Stopwatch, first: str, second: str) -> None:
                 fcntl.lockf(fd, fcntl.LOCK_UN)
 
 
-def run(variable: str, **environment: str) -> bytes:
-    return subprocess.check_output(os.environ[variable], shell=True, env=os.environ | environment, timeout=TIMEOUT_S)
-
-
-def measure(first: str, second: str, rtt_us: int) -> Stopwatch:
-    timed = Stopwatch(float(run("SET_RTT", RTT_US=str(rtt_us))) / 1000)
-    for number in range(SAMPLES):
+def time_all(first: str, second: str, samples: int) -> Stopwatch:
+    timed = Stopwatch(samples)
+    for number in range(samples):
         cold(timed, f"{first}/cold{number}")
     private(timed, f"{first}/private")
+
     for scenario in (handoff, foreign_files, shared_files):
         os.mkdir(f"{first}/{scenario.__name__}")
         scenario(timed, f"{first}/{scenario.__name__}", f"{second}/{scenario.__name__}")
     return timed
 
 
-def main(first: str, second: str) -> None:
-    signal.alarm(TIMEOUT_S)
-    name = f"round-trips.{os.getpid()}"
-    for rtt_us in RTTS_US:
-        for number in range(SAMPLES):
-            prepare_cold(f"{first}/{name}.{rtt_us}/cold{number}")
-    run("REMOUNT")
-    near, far = (measure(f"{first}/{name}.{rtt_us}", f"{second}/{name}.{rtt_us}", rtt_us) for rtt_us in RTTS_US)
-    print(f"network_rtt_low {1000 * near.rtt_s:.2f} rtt-ms\nnetwork_rtt_high {1000 * far.rtt_s:.2f} rtt-ms")
+def measure(turn: Turn) -> None:
+    samples = turn.options.amount(5, 3, 1)
+    home = turn.make_home("round-trips")
+    first, second = (turn.system.mount(name) for name in ("first", "second"))
+    for rtt_us, number in itertools.product(RTTS_US, range(samples)):
+        in_process(partial(prepare_cold, f"{first.path}/{home}/{rtt_us}/cold{number}"), turn.user)
+    first.forget()
+
+    def at(rtt_us: int) -> tuple[float, Stopwatch]:
+        rtt_s = turn.system.site.set_round_trip(rtt_us)
+        work = partial(time_all, f"{first.path}/{home}/{rtt_us}", f"{second.path}/{home}/{rtt_us}", samples)
+        return rtt_s, in_process(work, turn.user)
+
+    (near_s, near), (far_s, far) = map(at, RTTS_US)
+    turn.record("network_rtt_low", 1000 * near_s, "rtt-ms")
+    turn.record("network_rtt_high", 1000 * far_s, "rtt-ms")
     for operation, latencies in near.latencies.items():
-        slope = (statistics.median(far.latencies[operation]) - statistics.median(latencies)) / (far.rtt_s - near.rtt_s)
-        print(f"{operation} {max(0, slope):.1f} round-trips")
+        slope = (statistics.median(far.latencies[operation]) - statistics.median(latencies)) / (far_s - near_s)
+        turn.record(operation, round(max(0, slope), 1), "round-trips")
 
 
-if __name__ == "__main__":
-    if len(sys.argv) != 3 or not {"REMOUNT", "SET_RTT"} <= os.environ.keys():
-        sys.exit(__doc__)
-    main(*sys.argv[1:])
+SUITE = Suite(measure, table.by_system, packages={"cc": "gcc"}, rounds=1, needs_new_cluster=True)

@@ -1,0 +1,1 @@
+"""Workloads that run on any system, and give rows of figures."""

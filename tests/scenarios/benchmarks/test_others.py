@@ -1,0 +1,34 @@
+"""The other benchmarks of bench/, without peers. Each checks its own results."""
+
+import os
+
+import pytest
+
+from harness.basics import PROGRAMS, ROOT, run
+
+from . import bench
+
+pytestmark = pytest.mark.needs("fio", "cc", "make", "git", "curl", "smbd", "smbclient", "rclone")
+# Options, and a row that comes late in their output.
+CASES = {
+    "programs": (["--programs", "--rows", "small"], "s3_remove.small"),
+    "micro": (["--micro"], "overwrite_own"),
+    "builds": (["--against", PROGRAMS, "--profile", "production", "--interleave"], "small_files_geomean"),
+    "delay": (["--profile", "1ms", "--two-mounts", "--rows", "handoff"], "handoff"),
+    "shared": (["--shared"], "warm_stat"),
+    "round_trips": (["--round-trips"], "shared_unlock"),
+    "history": (["--history"], "snapshot_create"),
+    "tenants": (["--tenants"], "mkdir_on_the_busy_mount"),
+    "image": (["--image", "--replicas", 1], "sequential read"),
+    "gateway": (["--gateway"], "the listings too"),
+    "erasure": (["--erasure"], "2 killed"),
+}
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_it_runs_to_its_end(sandbox, case):
+    archive = sandbox.work / "tree.tar"
+    run("tar", "cf", archive, "-C", ROOT, "deploy")
+
+    options, row = CASES[case]
+    assert row in bench("--tiny", "--rounds", 1, *options, env=os.environ | {"BENCH_TREE": str(archive)}).stdout
