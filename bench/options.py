@@ -8,11 +8,12 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import TypeVar
 
+from .table import CEILING, OTHER_FILE_SYSTEMS
+
 Amount = TypeVar("Amount")
 
 SIZES = ("full", "quick", "tiny")
 PROFILES = ("installed", "production", "same-machine", "1ms", "production,same-machine")
-OTHERS = ("moosefs", "glusterfs", "cephfs")
 VARIANTS = ("dfs-tls", "dfs-auth", "dfs-encrypt", "dfs-unobserved")
 GROUPS = ("streams", "bulk", "rereads", "names", "sqlite", "tree")
 SUITES = {
@@ -112,7 +113,7 @@ def parser() -> argparse.ArgumentParser:
     made.add_argument("--list", action="store_true", help="print the rows that --rows selects")
 
     rivals = made.add_mutually_exclusive_group()
-    peers = f"compare with {', '.join(OTHERS)}; --peers=NAME,... with some of them, or of {', '.join(VARIANTS)}"
+    peers = f"compare with {', '.join(OTHER_FILE_SYSTEMS)}; --peers=NAME,... with some of them, or of {', '.join(VARIANTS)}"
     rivals.add_argument("--peers", type=words, default=[], metavar="", help=peers)
     rivals.add_argument("--against", type=absolute, metavar="DIR", help="compare with the dfs programs in DIR")
     made.add_argument("--profile", choices=PROFILES, metavar="NAME", help=f"how dfs is set up: {'; '.join(PROFILES)}")
@@ -126,7 +127,7 @@ def parser() -> argparse.ArgumentParser:
 def default_profile(given: argparse.Namespace) -> str:
     if given.benchmark == "round-trips":
         return "production"
-    if given.tls or given.benchmark == "shared" or {*VARIANTS, "ceiling"} & set(given.peers):
+    if given.tls or given.benchmark == "shared" or {*VARIANTS, CEILING} & set(given.peers):
         return "same-machine"
     return "installed"
 
@@ -140,7 +141,7 @@ def parse(arguments: list[str]) -> tuple[Options, bool]:
     own = parser()
     ceiling = path_in("CEILING")
     # A bare --peers must not take OUT as its value.
-    everybody = ",".join([*OTHERS, "ceiling"] if ceiling else OTHERS)
+    everybody = ",".join([*OTHER_FILE_SYSTEMS, CEILING] if ceiling else OTHER_FILE_SYSTEMS)
     given = own.parse_args([f"--peers={everybody}" if word == "--peers" else word for word in arguments])
 
     try:
@@ -178,16 +179,16 @@ def parse(arguments: list[str]) -> tuple[Options, bool]:
 def rules(options: Options, given: argparse.Namespace) -> list[tuple[object, str]]:
     """Conditions that make a command line wrong, and their messages."""
     peers = set(options.peers)
-    known = (*OTHERS, *VARIANTS, "ceiling")
+    known = (*OTHER_FILE_SYSTEMS, *VARIANTS, CEILING)
     compares = peers or options.against or given.profile or options.tls or options.interleave
     is_installed = options.profile == "installed"
     programs = [options.against / name for name in ("dfs", "dfs-master", "dfs-chunkd", "dfs-mount") if options.against]
     return [
         (peers - set(known), f"--peers knows {', '.join(known)}"),
         (len(peers) < len(options.peers) or (options.tls and "dfs-tls" in peers), "--peers names a system twice"),
-        ("ceiling" in peers and not (options.ceiling and os.access(options.ceiling, os.X_OK)), "CEILING must name a program"),
-        ("ceiling" in peers and options.benchmark not in ("micro", "shared"), "the ceiling has no second mount"),
-        (is_installed and peers - set(OTHERS), f"the profile `installed` compares only with {', '.join(OTHERS)}"),
+        (CEILING in peers and not (options.ceiling and os.access(options.ceiling, os.X_OK)), "CEILING must name a program"),
+        (CEILING in peers and options.benchmark not in ("micro", "shared"), "the ceiling has no second mount"),
+        (is_installed and peers - set(OTHER_FILE_SYSTEMS), f"the profile `installed` compares only with {', '.join(OTHER_FILE_SYSTEMS)}"),
         (options.benchmark in FEATURES and compares, f"--{options.benchmark} sets up its own clusters"),
         (options.benchmark in ("everyday", "programs") and not is_installed, f"--{options.benchmark} needs the profile `installed`"),
         (options.benchmark == "round-trips" and options.profile != "production", "--round-trips needs the profile `production`"),
