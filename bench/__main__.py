@@ -50,7 +50,7 @@ def misuse(message: str) -> NoReturn:
 
 def build() -> None:
     if not os.environ.get("DFS_BIN_DIR"):
-        subprocess.run(["cargo", "build", "--release", "--locked"], cwd=ROOT, check=True)
+        subprocess.run(["cargo", "build", "--release", "--locked", "--bins"], cwd=ROOT, check=True)
 
 
 def run_separate(flag: str, arguments: list[str]) -> None:

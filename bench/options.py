@@ -151,8 +151,9 @@ def parse(arguments: list[str]) -> tuple[Options, bool]:
 
     profile = given.profile or default_profile(given)
     groups = words(os.environ["BENCH_GROUPS"]) if os.environ.get("BENCH_GROUPS") else []
+    wants_micro = profile != "installed" or any(os.environ.get(f"BENCH_{name}") for name in ("GROUPS", "PASSES", "TREE"))
     options = Options(
-        benchmark=given.benchmark or ("micro" if groups or profile != "installed" else "everyday"),
+        benchmark=given.benchmark or ("micro" if wants_micro else "everyday"),
         size=given.size,
         rounds=given.rounds,
         patterns=given.rows,

@@ -132,6 +132,7 @@ class CommandLine(unittest.TestCase):
             "CEILING=/bin/sh --peers": "micro same-machine dfs moosefs glusterfs cephfs ceiling",
             "--profile production --two-mounts": "two-mounts production dfs",
             "--round-trips --rounds 3": "round-trips production dfs",
+            "BENCH_TREE=/bin/sh --peers=moosefs": "micro installed dfs moosefs",
             "--shared": "shared same-machine dfs",
         }.items():
             options = options_of(line)
