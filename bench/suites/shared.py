@@ -17,24 +17,9 @@ from ..shell import Shell
 from ..systems.dfs import Dfs
 from ..systems.system import Mount
 from ..turn import Suite, Turn
+from . import two_mounts
 
 Result = TypeVar("Result")
-
-
-def churn(name: str, seconds: float) -> tuple[int, float]:
-    """Creates, renames and removes. Returns the number of calls, and the slowest one's seconds."""
-    times: list[float] = []
-    end = time.monotonic() + seconds
-    while time.monotonic() < end:
-        path = f"{name}.{len(times)}"
-        times.append(seconds_of(partial(create, path)))
-        times.append(seconds_of(partial(os.rename, path, path + "r")))
-        times.append(seconds_of(partial(os.unlink, path + "r")))
-    return len(times), max(times)
-
-
-def create(path: str) -> None:
-    os.close(os.open(path, os.O_CREAT | os.O_EXCL, 0o644))
 
 
 def use_own_files(directory: Path, count: int) -> int:
@@ -129,11 +114,11 @@ class Shared:
         return result
 
     def one_directory(self) -> None:
-        self.shell("mkdir churn")
-        for name, mounts in (("one_dir_one_mount", 1), ("one_dir_two_mounts", 2)):
-            results = self.at_once(*(partial(churn, f"{self.tops[job % mounts]}/churn/{name}{job}", self.seconds) for job in range(8)))
-            self.turn.record(name, sum(calls for calls, _ in results) / self.seconds, "ops/s")
-            self.turn.record(f"{name}_slowest", 1000 * max(slowest for _, slowest in results), "max-ms")
+        workload = partial(two_mounts.one_directory, processes=4)
+        for name, other in (("one_dir_one_mount", self.tops[0]), ("one_dir_two_mounts", self.tops[1])):
+            directories = [f"{top}/{name}" for top in (self.tops[0], other)]
+            (tally,) = self.at_once(partial(two_mounts.run, workload, two_mounts.Limits(self.seconds), *directories))
+            tally.record(self.turn, name, "calls/s")
 
     def apart(self) -> None:
         costs: dict[int, list[float]] = {1: [], 2: []}

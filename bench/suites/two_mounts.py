@@ -88,6 +88,13 @@ class Tally:
     def report_share(self) -> None:
         self.fairness["share"] = 100 * min(self.done_by_job) / self.done, "%"
 
+    def record(self, turn: Turn, name: str, unit: str) -> None:
+        turn.record(name, self.done / self.seconds, unit)
+        for suffix, figure in self.fairness.items():
+            turn.record(f"{name}_{suffix}", *figure)
+        turn.record(f"{name}_wrong", self.wrong, table.WRONG)
+        turn.record(f"{name}_slowest", 1000 * self.slowest, "max-ms")
+
 
 def content(number: int, size: int = 1000, fill: bytes = b"x") -> bytes:
     return (b"%d" % number).ljust(size, fill)
@@ -140,9 +147,9 @@ def churn(directory: str, worker: int) -> Tally:
     return tally
 
 
-def one_directory(first: str, second: str) -> Tally:
-    """Two processes on each mount create, rename and remove files in one directory, which must be empty afterwards."""
-    tally = in_parallel(*(partial(churn, directory, worker) for worker, directory in enumerate([first, first, second, second])))
+def one_directory(first: str, second: str, processes: int = 2) -> Tally:
+    """Some processes on each mount create, rename and remove files in one directory, which must be empty afterwards."""
+    tally = in_parallel(*(partial(churn, directory, worker) for worker, directory in enumerate([first, second] * processes)))
     for directory in (first, second):
         tally.verify(directory, {})
     return tally
@@ -389,12 +396,7 @@ def measure(turn: Turn) -> None:
 
         with turn.attempt(name):
             first, second = (f"{mount}/{home}/{name}" for mount in mounts)
-            tally = in_process(partial(run, workload, limits, first, second), turn.user)
-            turn.record(name, tally.done / tally.seconds, unit)
-            for suffix, figure in tally.fairness.items():
-                turn.record(f"{name}_{suffix}", *figure)
-            turn.record(f"{name}_wrong", tally.wrong, table.WRONG)
-            turn.record(f"{name}_slowest", 1000 * tally.slowest, "max-ms")
+            in_process(partial(run, workload, limits, first, second), turn.user).record(turn, name, unit)
 
 
 SUITE = Suite(measure, table.by_system, rows=tuple(workload.__name__ for workload in WORKLOADS), needs_new_cluster=True)
