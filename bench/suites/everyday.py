@@ -79,7 +79,7 @@ def measure(turn: Turn) -> None:
             run_steps(turn, Shell(user, directory, variables), steps, f"{condition}.{{}}", synced=mount)
 
     if steps := chosen(turn.options, "other"):
-        mount = turn.system.mount("second")
+        mount = mount_of(turn, "other")
         run_steps(turn, Shell(ORDINARY, mount.path / f"home{turn.number}", variables), steps, "other.{}", synced=mount)
 
 

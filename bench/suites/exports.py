@@ -10,6 +10,7 @@ from ..processes import ORDINARY, ROOT, User
 from ..systems.dfs import Dfs
 from ..systems.site import Machine
 from ..systems.system import Mount, System
+from .steps import warmed
 
 PASSWORD = "bench"
 SMB_PORT = 445
@@ -20,7 +21,7 @@ SAMBA_DIRECTORIES = ("private dir", "lock directory", "state directory", "cache 
 @functools.cache
 def samba(system: System) -> Mount:
     """Serves the directory `share` with deploy/smb.conf. Returns the mount, which is as the manual's."""
-    mount = system.mount("samba", "flush_on_close", "snapshot_times")
+    mount = warmed(system.mount("samba", "flush_on_close", "snapshot_times"))
     mount.machine.run("mkdir", mount.path / "share")
 
     own = [f"{name} = {system.site.folder('samba/' + name.split()[0])}" for name in SAMBA_DIRECTORIES]

@@ -3,7 +3,7 @@
 import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 
 from ..processes import ORDINARY, ROOT, TEAM, seconds_of
@@ -12,6 +12,8 @@ from ..systems.system import Mount
 from ..turn import Turn
 
 USERS = {"root": ROOT, "home": ORDINARY, "team": ORDINARY}
+# Each is a machine's name, and the options of its mount.
+MOUNTS = {"root": ("soft", "soft"), "home": ("first",), "team": ("first",), "other": ("second",)}
 
 
 @dataclass(frozen=True)
@@ -76,4 +78,13 @@ def make_directory(turn: Turn, condition: str, name: str, own: Mount) -> Path:
 
 
 def mount_of(turn: Turn, condition: str) -> Mount:
-    return turn.system.mount("soft", "soft") if condition == "root" else turn.system.mount("first")
+    name, *options = MOUNTS[condition]
+    return warmed(turn.system.mount(name, *options))
+
+
+@cache
+def warmed(mount: Mount) -> Mount:
+    """A mount that has never written or synced behaves unlike one in use, and has no connections yet."""
+    name = f"warm-up-{mount.path.name}"
+    Shell(ROOT, mount.path)(f"mkdir {name}; cd {name}; for number in $(seq 20); do echo x >$number; done; sync .")
+    return mount
