@@ -88,7 +88,13 @@ impl Cache {
 
     /// Records a name that this client removed.
     pub(crate) fn removed_name(&self, ticket: &Ticket, dir: InodeNo, name: &[u8]) {
-        self.entries().removed(dir, name, self.term_of(ticket, dir));
+        self.entries().changed_in(dir, Some(name), None, self.term_of(ticket, dir));
+    }
+
+    /// Records a hard link that this client made.
+    pub(crate) fn linked_name(&self, ticket: &Ticket, dir: InodeNo, name: &[u8], file: &Attr) {
+        let name = Bytes::copy_from_slice(name);
+        self.entries().changed_in(dir, None, Some((&name, file.into())), self.term_of(ticket, dir));
     }
 
     /// Invalidates a directory's cached entries after this client changed them in another way.

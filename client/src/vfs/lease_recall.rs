@@ -147,7 +147,9 @@ impl ClientState {
         let caught_up = async { tokio::join!(version_cached, applied) };
         let settled = matches!(tokio::time::timeout(COMMIT_RESPONSE_WAIT, caught_up).await, Ok(((), true)));
         self.handoffs.wanted(ino, self.session.leases().now());
-        if !self.is_known_dir(ino) && !self.files.is_open(ino) {
+        if self.is_known_dir(ino) {
+            self.share_idle_dir(ino);
+        } else if !self.files.is_open(ino) {
             self.share_closed_file(ino).await;
         }
 

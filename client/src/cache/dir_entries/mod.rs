@@ -176,10 +176,16 @@ impl DirEntries {
         self.evict();
     }
 
-    /// Applies a removal that the master has made for this client in a lease term.
-    pub fn removed(&mut self, dir: InodeNo, name: &[u8], term: Option<LeaseTerm>) {
+    /// Applies a removal or a link that the master has made for this client in a lease term.
+    pub fn changed_in(
+        &mut self,
+        dir: InodeNo,
+        removed: Option<&[u8]>,
+        created: Option<(&Bytes, EntryTarget)>,
+        term: Option<LeaseTerm>,
+    ) {
         match self.dirs.peek(&dir).filter(|known| Some(known.term) == term) {
-            Some(known) => self.changed(dir, Some(name), None, known.version + 1),
+            Some(known) => self.changed(dir, removed, created, known.version + 1),
             None => self.invalidate(dir),
         }
     }

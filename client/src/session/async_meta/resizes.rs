@@ -1,4 +1,4 @@
-//! Asynchronous resizes in the session: the open that precedes an O_TRUNC, and the order of the file's later
+//! Asynchronous resizes in the session: the open for writing that precedes them, and the order of the file's later
 //! commits.
 
 use crate::async_meta::tracker::{self, Barrier};

@@ -3,7 +3,11 @@
 use crate::vfs::ClientState;
 use crate::vfs::open_files::FileState;
 use dfs_proto::InodeNo;
+use dfs_proto::v1::Attr;
 use std::sync::atomic::Ordering;
+
+/// A directory that has not changed for this long is idle.
+const IDLE_MS: u64 = 100;
 
 impl ClientState {
     /// Whether a file keeps its write lease after the last close. It does while its directory is leased, so
@@ -35,6 +39,17 @@ impl ClientState {
         let stays = (added && is_leased(dir)) || self.files.is_open(ino);
         if !stays {
             self.session.downgrade_if_clean(ino, || self.data.dirty(ino).is_none());
+        }
+    }
+
+    /// Another client asks for a directory's attributes, as it does for every path through it. Downgrades the
+    /// lease if this client no longer changes the directory, so that they can be cached there.
+    pub(in crate::vfs) fn share_idle_dir(&self, dir: InodeNo) {
+        let now_ms = crate::Master::now(&*self.session).millis();
+        let is_idle = |attr: Attr| attr.ctime.is_some_and(|changed| changed.millis() + IDLE_MS < now_ms);
+        if self.write_leased_attr(dir).is_ok_and(is_idle) {
+            self.share_names(dir);
+            self.session.downgrade_if_clean(dir, || true);
         }
     }
 

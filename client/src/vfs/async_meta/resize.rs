@@ -54,9 +54,9 @@ fn outcome(change: &mutation::Op, file: &Attr) -> Option<(u64, u64)> {
 }
 
 impl ClientState {
-    /// Opens a write-leased file for O_TRUNC without a round trip, and returns its attributes. None: ask the
+    /// Opens a write-leased file for writing without a round trip, and returns its attributes. None: ask the
     /// master.
-    pub(in crate::vfs) fn open_to_overwrite(&self, cred: &Cred, open: v1::Open) -> Option<Attr> {
+    pub(in crate::vfs) fn open_async(&self, cred: &Cred, open: v1::Open) -> Option<Attr> {
         let (mut order, cred) = self.begin_async(cred).ok()?;
         let attr = self.clean_leased_attr(InodeNo(open.ino)).ok()?;
         let file = self.cache.with_acls(attr);

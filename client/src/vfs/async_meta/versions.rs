@@ -1,7 +1,7 @@
 //! Asynchronous versions: the request at a close follows the file's data, as a rename does. Later writes wait
 //! for its answer, or they could join that data's commit and become part of the version.
 
-use super::{Operand, OrWait, require};
+use super::{OrWait, require};
 use crate::vfs::open_files::FileState;
 use crate::vfs::{ClientState, OpenFile};
 use dfs_proto::v1::{self, Cred, WaitCause, tree_change};
@@ -18,7 +18,10 @@ impl ClientState {
         let writer =
             self.session.writer_of(file.ino).unwrap_or_else(|| Cred { uid: file.uid, ..Cred::nobody() });
         let (mut order, cred) = self.begin_async(&writer)?;
-        let Operand { attr, has_data } = self.operand(file.ino)?;
+        let has_data = self.data.dirty(file.ino).is_some();
+        let attr = self.write_leased_attr(file.ino)?;
+        require(attr.flags == 0, WaitCause::Permission)?;
+        require(self.data.may_be_followed(file.ino), WaitCause::Data)?;
         require(!self.session.is_keeping_version(file.ino), WaitCause::Order)?;
 
         let keep = tree_change::Op::KeepVersion(v1::KeepVersion::default()).on(file.ino);

@@ -402,11 +402,11 @@ impl Client {
         let cache = &self.inner.cache;
         let touched = Touched::name(new_parent, new_name).and(Some(ino));
         let (finished, answer) = self.inner.change(cred, mutation::Op::Link(change), touched).await;
-        cache.changed_names(new_parent);
 
         match answer.and_then(entry) {
             Ok(attr) => {
                 cache.dir_changed(new_parent, attr.ctime, 1, 0);
+                cache.linked_name(&finished.ticket, new_parent, new_name, &attr);
                 cache.set_name(&finished.ticket, new_parent, new_name, Some(ino));
                 cache.learn(&finished.ticket, &attr);
                 self.inner.files.linked(ino);

@@ -85,7 +85,7 @@ impl Client {
         };
 
         let lacked_lease = flags.truncate && !inner.session.leases().may_write(ino);
-        let cached = flags.truncate.then(|| inner.open_to_overwrite(cred, query)).flatten();
+        let cached = if query.write { inner.open_async(cred, query) } else { None };
         let (opened, ticket) = if cached.is_some() {
             (v1::Opened { attr: cached, ..v1::Opened::default() }, ticket)
         } else {
