@@ -29,6 +29,7 @@ pub async fn take_lease(
     seq: u64,
     cred: Cred,
     take: v1::TakeLease,
+    compound: v1::Compound,
     mut confirmation: Confirmation,
 ) -> Result<Done, NotLeading> {
     let refused = |error: FsError| Ok(Done::Reply(reply(seq, failed(error))));
@@ -38,6 +39,10 @@ pub async fn take_lease(
         Ok(attr) => attr.kind() == v1::Kind::Dir,
         Err(error) => return refused(error),
     };
+    if compound.is_speculative && !queries::compound::writer_agrees(&link, ino).await {
+        return refused(ErrorCode::ErrorBusy.into());
+    }
+
     let pass = if kind == Kind::Write {
         Some(write_barrier::Pass::take(&link.namespace, vec![ino]).await)
     } else {
@@ -65,6 +70,13 @@ pub async fn take_lease(
 
     let seen = link.namespace.tables().leases.clock();
     let answer = attr(&link, ino).map_or_else(failed, |attr| {
+        if compound.layout
+            && kind == Kind::Read
+            && let Some(tail) = queries::compound::tail_of(&link, &cred, attr)
+        {
+            return tail;
+        }
+
         // No frame of this client is read before this response is on its way.
         let mut tables = link.namespace.tables();
         let delegates_locks = tables.serves(link.session, link.generation)

@@ -361,28 +361,17 @@ impl SessionTables {
         self.dispatch();
     }
 
-    /// Sends a getattr callback to the holder of an inode's write lease. None: no other session is known to
-    /// hold it.
-    pub fn ask(
-        &mut self,
-        session: SessionId,
-        ino: InodeNo,
-        version: u64,
-    ) -> Option<oneshot::Receiver<v1::Told>> {
-        let writer = self.leases.writer(ino).filter(|writer| *writer != session)?;
-        self.call_back(writer, ino, version)
+    /// Sends a callback to the holder of its inode's write lease. None: no other session is known to hold it.
+    pub fn ask(&mut self, session: SessionId, callback: v1::Ask) -> Option<oneshot::Receiver<v1::Told>> {
+        let writer = self.leases.writer(InodeNo(callback.ino)).filter(|writer| *writer != session)?;
+        self.call_back(writer, callback)
     }
 
-    /// Sends a callback to a session. None: the session has ended.
-    pub fn call_back(
-        &mut self,
-        writer: SessionId,
-        ino: InodeNo,
-        version: u64,
-    ) -> Option<oneshot::Receiver<v1::Told>> {
+    /// Numbers a callback and sends it to a session. None: the session has ended.
+    pub fn call_back(&mut self, writer: SessionId, callback: v1::Ask) -> Option<oneshot::Receiver<v1::Told>> {
         let holder = self.sessions.get_mut(&writer)?;
         let ask = self.callbacks.next_number();
-        holder.asks.push(v1::Ask { ask, ino: ino.get(), version });
+        holder.asks.push(v1::Ask { ask, ..callback });
         holder.wake.notify_one();
         Some(self.callbacks.expect(ask, writer))
     }

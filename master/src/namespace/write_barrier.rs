@@ -255,7 +255,8 @@ pub async fn write_back(namespace: &Namespace, patience: Duration) -> bool {
         let writers: Vec<_> = tables.leases.possible_writers().collect();
         let call = |id| {
             tables.sessions.get(&id).filter(|session| session.attached)?;
-            tables.call_back(id, InodeNo(0), u64::try_from(patience.as_millis()).ok()?)
+            let version = u64::try_from(patience.as_millis()).ok()?;
+            tables.call_back(id, dfs_proto::v1::Ask { version, ..Default::default() })
         };
         writers.into_iter().map(call).collect()
     };

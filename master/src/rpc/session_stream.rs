@@ -292,7 +292,7 @@ impl Connection {
                         self.running.push(quotas::take_credit(link, seq, take).boxed());
                     }
                     Some(hold::Op::TakeLease(take)) => {
-                        let taken = lease_requests::take_lease(link, seq, cred, take, confirmation);
+                        let taken = lease_requests::take_lease(link, seq, cred, take, compound, confirmation);
                         self.running.push(span.instrument(taken).boxed());
                     }
                     // The frame's queries start last, when this would release a lock of a later request.

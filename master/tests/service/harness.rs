@@ -248,7 +248,7 @@ impl Client {
             }
             self.take_frame().await;
         };
-        let told = vec![Told { ask: ask.ask, attr: attr(&ask), settled: true }];
+        let told = vec![Told { ask: ask.ask, attr: attr(&ask), settled: true, agrees: false }];
         self.send_frame(ClientFrame { told, ..ClientFrame::default() }).await;
     }
 

@@ -1,6 +1,6 @@
 //! Compound requests: a query together with what its client would ask for next.
 
-use super::{Confirmation, OPEN_SLICES, Read, ReadOp, read};
+use super::{ASK_WAIT, Confirmation, OPEN_SLICES, Read, ReadOp, read};
 use crate::chunks::locations::Appends;
 use crate::leader::NotLeading;
 use crate::namespace::confinement::mirrors;
@@ -12,7 +12,7 @@ use crate::state;
 use dfs_proto::InodeNo;
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::name_changes::Base;
-use dfs_proto::v1::{self, Answer, Cred, NameChange, NameChanges, Query, hold, query};
+use dfs_proto::v1::{self, Answer, Attr, Cred, NameChange, NameChanges, Query, hold, query};
 use std::sync::Arc;
 use tokio::time::timeout;
 
@@ -20,11 +20,30 @@ use tokio::time::timeout;
 const WHOLE_MAX: u32 = 256;
 /// A smaller directory takes no place in the name journal.
 const JOURNALLED_MIN: u64 = 128;
+/// The part of a log that its followers read, and the most slices that are sent for it.
+const TAIL_BYTES: u64 = 16 << 10;
+const TAIL_SLICES: u32 = 256;
 
 /// The first slices of the file that a lookup has found, if the caller could open it for reading.
 pub(super) fn layout_of(link: &SessionLink, cred: &Cred, found: &Answer) -> Option<v1::Layout> {
     let Some(Body::Entry(entry)) = &found.body else { return None };
-    let attr = entry.attr.filter(|attr| attr.kind() == v1::Kind::File && attr.size > 0)?;
+    readable_layout(link, cred, entry.attr?, 0, OPEN_SLICES)
+}
+
+/// The last slices of a file, for a walk that reads. A restricted session gets no layouts on speculation.
+pub fn tail_of(link: &SessionLink, cred: &Cred, attr: Attr) -> Option<Answer> {
+    if link.rule.is_restricted() {
+        return None;
+    }
+
+    let layout = readable_layout(link, cred, attr, attr.size.saturating_sub(TAIL_BYTES), TAIL_SLICES)?;
+    Some(with_tokens(link, layout))
+}
+
+fn readable_layout(link: &SessionLink, cred: &Cred, attr: Attr, from: u64, max: u32) -> Option<v1::Layout> {
+    if attr.kind() != v1::Kind::File || attr.size == 0 {
+        return None;
+    }
     let ino = InodeNo(attr.ino);
     let kv = link.namespace.kv();
 
@@ -32,16 +51,21 @@ pub(super) fn layout_of(link: &SessionLink, cred: &Cred, found: &Answer) -> Opti
     let open = v1::Open { ino: attr.ino, read: true, ..v1::Open::default() };
     state::check_open(&*kv, cred, &open).ok()?.ok()?;
 
-    let layout = state::layout(&*kv, ino, 0, attr.size, OPEN_SLICES).ok()?.ok()?;
+    let layout = state::layout(&*kv, ino, from, attr.size - from, max).ok()?.ok()?;
     (layout.attr?.version == attr.version).then_some(v1::Layout { attr: Some(attr), ..layout })
 }
 
 /// Replaces the response to a lookup by that layout.
 pub(super) fn add_layout(link: &SessionLink, cred: &Cred, found: &mut Answer) {
     if let Some(layout) = layout_of(link, cred, found) {
-        found.body = Some(Body::Layout(layout));
-        link.namespace.chunks.complete(link.holder(), found, Appends::None);
+        *found = with_tokens(link, layout);
     }
+}
+
+fn with_tokens(link: &SessionLink, layout: v1::Layout) -> Answer {
+    let mut answer = answer(Body::Layout(layout));
+    link.namespace.chunks.complete(link.holder(), &mut answer, Appends::None);
+    answer
 }
 
 /// Recalls the leases of other sessions, so that the response to an Open grants the write lease.
@@ -63,6 +87,21 @@ fn may_write(link: &SessionLink, cred: &Cred, open: &v1::Open) -> bool {
         && link.confinement().check_reachable(ino).is_ok()
         && mirrors::check_writable(link, ino).is_ok()
         && matches!(state::check_open(&*link.namespace.kv(), cred, open), Ok(Ok(_)))
+}
+
+/// Whether a speculative request may queue for a lease: no other session buffers changes of the inode, or
+/// that session agrees. Its response only decides whether a recall follows, so it needs no trust.
+pub async fn writer_agrees(link: &SessionLink, ino: InodeNo) -> bool {
+    let asked = {
+        let mut tables = link.namespace.tables();
+        if !tables.leases.is_hidden(link.session, ino) {
+            return true;
+        }
+        tables.ask(link.session, v1::Ask { ino: ino.get(), proposes_recall: true, ..v1::Ask::default() })
+    };
+
+    let Some(asked) = asked else { return false };
+    matches!(timeout(ASK_WAIT, asked).await, Ok(Ok(v1::Told { agrees: true, .. })))
 }
 
 /// Answers a GetAttr of a directory with a lease and the changes of its names, or else as usual.
@@ -128,7 +167,7 @@ async fn changes_under_lease(
 fn changes_of(
     link: &SessionLink,
     cred: &Cred,
-    attr: &v1::Attr,
+    attr: &Attr,
     since: Option<u64>,
 ) -> Option<(Base, Vec<NameChange>)> {
     let dir = InodeNo(attr.ino);

@@ -365,7 +365,8 @@ async fn read_through_callback(link: &SessionLink, read: &Read, ino: InodeNo) ->
     for _ in 0..ASKS {
         // Other sessions may have seen the committed version, so the holder's response must include it.
         let committed = state::attr(&*link.namespace.kv(), ino).ok()??.version;
-        let asked = link.namespace.tables().ask(link.session, ino, committed)?;
+        let callback = v1::Ask { ino: ino.get(), version: committed, ..v1::Ask::default() };
+        let asked = link.namespace.tables().ask(link.session, callback)?;
         let v1::Told { attr, settled, .. } = tokio::time::timeout(ASK_WAIT, asked).await.ok()?.ok()?;
         let reported = attr?;
         let is_xattr = matches!(query.op, Some(query::Op::GetXattr(_) | query::Op::ListXattr(_)));
