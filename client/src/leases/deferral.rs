@@ -30,21 +30,22 @@ impl Leases {
         }
     }
 
-    /// Begins the time slice of a write lease that a caller has waited for.
+    /// Begins the time slice of a lease that a caller has waited for.
     pub(crate) fn begin_slice(&self, ino: InodeNo, waited: Duration, leased: &v1::Leased) {
-        let limits = match leased.attr.map(|attr| attr.kind()) {
-            Some(v1::Kind::Dir) => &time_slice::DIRECTORY,
-            _ if leased.delegates_locks => &time_slice::LOCKED_FILE,
-            _ => &time_slice::FILE,
-        };
+        let mut shard = self.shard(ino);
+        let Some(held) = shard.peek_mut(&ino).filter(|held| held.returning_to.is_none()) else { return };
+        let is_dir = leased.attr.is_some_and(|attr| attr.kind() == v1::Kind::Dir);
+        let file_limits = if leased.delegates_locks { &time_slice::LOCKED_FILE } else { &time_slice::FILE };
 
-        if let Some(held) = self
-            .shard(ino)
-            .peek_mut(&ino)
-            .filter(|held| held.kind == Kind::Write && held.returning_to.is_none())
-        {
-            held.slice = held.slice.or(TimeSlice::after_waiting(waited, limits));
-        }
+        let slice = match held.kind {
+            Kind::Read if is_dir => None,
+            Kind::Read => Some(TimeSlice::unused(&time_slice::FOLLOWER)),
+            Kind::Write if is_dir => TimeSlice::after_waiting(waited, &time_slice::DIRECTORY),
+            Kind::Write if held.was_downgraded => Some(TimeSlice::after_readers(waited, file_limits)),
+            Kind::Write => TimeSlice::after_waiting(waited, file_limits),
+        };
+        held.slice = held.slice.or(slice);
+        held.was_downgraded &= held.kind == Kind::Read;
     }
 
     /// Ends a time slice, and returns how many synchronous changes it has saved.
@@ -55,23 +56,24 @@ impl Leases {
     /// How much longer a recall has to wait for a time slice.
     fn slice_left(&self, ino: InodeNo) -> Option<Duration> {
         let held = self.shard(ino).peek(&ino).copied().filter(|held| held.returning_to.is_none())?;
-        held.slice?.left(self.now(), held.deferred_recall?.is_some())
+        self.slice_of(&held)?.left(self.now(), held.deferred_recall?.is_some())
     }
 
     /// Starts returning a recalled lease, at once or after its first use and its time slice. Returns the kind
     /// that is held. None: no lease is held any more.
     pub async fn depart(&self, ino: InodeNo) -> Option<Kind> {
-        let limits = self.shard(ino).peek(&ino)?.slice.map_or(&time_slice::FILE, |slice| slice.limits);
+        let slice = self.shard(ino).peek(&ino)?.slice.unwrap_or(TimeSlice::unused(&time_slice::FILE));
+        let limits = slice.limits;
 
         // A caller that does not use the lease in time has given up.
         self.defer_while(ino, limits.first_use, |held| held.reserved).await;
 
-        let slice = async {
+        let slice_over = async {
             while let Some(left) = self.slice_left(ino) {
                 tokio::time::sleep(left.min(limits.poll_interval())).await;
             }
         };
-        let _in_time = tokio::time::timeout(limits.length, slice).await;
+        let _in_time = tokio::time::timeout(slice.length(), slice_over).await;
 
         self.defer_while(ino, PIN_WAIT, |held| held.pins > 0).await;
         self.defer_while(ino, LONG_PIN_WAIT, |held| held.pins > 0 && held.has_long_pins).await;

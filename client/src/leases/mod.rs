@@ -33,6 +33,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 use time_slice::TimeSlice;
+pub(crate) use time_slice::WRITER_SHARE;
 use tokio::sync::Notify;
 
 /// The number of mutexes over which the inodes' leases are spread.
@@ -117,6 +118,8 @@ struct HeldLease {
     deferred_recall: Option<Option<Kind>>,
     /// Set for a lease that a caller waited for. It defers a recall as `reserved` does.
     slice: Option<TimeSlice>,
+    /// It was a write lease until a reader recalled it.
+    was_downgraded: bool,
     /// It is being returned, or downgraded to this kind.
     returning_to: Option<Option<Kind>>,
     /// The kernel wrote back pages under it, so data may be buffered even under a read lease.
@@ -145,6 +148,7 @@ impl HeldLease {
             has_long_pins: false,
             deferred_recall: None,
             slice: None,
+            was_downgraded: false,
             resized: 0,
             returning_to: None,
             has_kernel_writes: false,
@@ -196,6 +200,8 @@ pub struct Leases {
     /// A reserved lease was used, or a pin has ended.
     used: Notify,
     write_granted: Notify,
+    /// The last use of a lease that a walk has taken, in milliseconds since boot.
+    walk_pauses_from: AtomicU64,
     pub(crate) window: window::Window,
 }
 
@@ -215,6 +221,7 @@ impl Leases {
             stale_pages: stale_pages::StalePages::default(),
             used: Notify::new(),
             write_granted: Notify::new(),
+            walk_pauses_from: AtomicU64::new(0),
             window: window::Window::default(),
         }
     }
@@ -375,9 +382,7 @@ impl Leases {
     pub fn left_in(&self, ino: InodeNo, term: LeaseTerm) -> Option<Duration> {
         let mut shard = self.shard(ino);
         let held = shard.get_mut(&ino).filter(|held| held.covers_term(term))?;
-        if let Some(slice) = held.reader_slice() {
-            slice.record_use(self.now());
-        }
+        self.record_hit(held);
         drop(shard);
 
         Some(self.left()).filter(|left| !left.is_zero())
@@ -546,7 +551,8 @@ impl Leases {
 
         held.is_unshared = false;
         let is_in_time_slice = |held: &HeldLease| {
-            held.returning_to.is_none() && held.slice.is_some_and(|slice| slice.defers_recall(self.now()))
+            let defers = |slice: TimeSlice| slice.defers_recall(self.now(), keep.is_some());
+            held.returning_to.is_none() && self.slice_of(held).is_some_and(defers)
         };
         match held.returning_to.or(held.deferred_recall) {
             Some(returning_to) if returning_to <= keep => Err(None),
@@ -615,6 +621,7 @@ impl Leases {
         let grant = held.grant;
         match keep {
             Some(kind) => {
+                held.was_downgraded |= kind < held.kind;
                 held.kind = held.kind.min(kind);
                 held.returning_to = None;
             }

@@ -1,5 +1,5 @@
-//! Time slices: a client that had to wait for a write lease keeps it for a moment while it uses it, in spite
-//! of a recall. Many operations then share one hand-over, with its flush and its round trips. No I/O.
+//! Time slices: a client that had to wait for a lease keeps it for a moment while it uses it, in spite of a
+//! recall. Many operations then share one hand-over, with its flush and its round trips. No I/O.
 
 use std::time::Duration;
 
@@ -36,6 +36,12 @@ pub(super) const LOCKED_FILE: Limits = limits(20, 20, 20, 2);
 pub(super) const DIRECTORY: Limits = limits(100, 60, 10, 15);
 /// For the read lease of a directory that a program lists while another client changes it.
 pub(super) const READER: Limits = limits(0, 60, 60, 10);
+/// For the read lease of a file that another client keeps writing.
+pub(super) const FOLLOWER: Limits = Limits { uses_min: BUSY, ..limits(20, 40, 40, 2) };
+/// For the read leases that a walk over such files has taken together. A use of one counts for all.
+pub(super) const WALK: Limits = limits(0, 300, 300, 20);
+/// A writer that readers have held up then runs for this many times as long.
+pub(crate) const WRITER_SHARE: u32 = 2;
 /// A client that waited longer for the lease gets no slice. This bounds the delay that slices add among many
 /// writers.
 const WAIT_MAX: Duration = Duration::from_millis(250);
@@ -60,32 +66,50 @@ pub(super) struct TimeSlice {
     waited: Duration,
     first_use: Duration,
     idle: Duration,
+    /// For this long from the first use, readers wait even during a pause.
+    turn: Duration,
     last_use: Duration,
     uses: u32,
 }
 
 impl TimeSlice {
-    pub fn after_waiting(waited: Duration, limits: &'static Limits) -> Option<Self> {
-        (waited <= WAIT_MAX).then_some(Self {
+    pub const fn unused(limits: &'static Limits) -> Self {
+        Self {
             limits,
-            waited,
+            waited: Duration::ZERO,
             idle: limits.idle,
+            turn: Duration::ZERO,
             first_use: Duration::ZERO,
             last_use: Duration::ZERO,
             uses: 0,
-        })
+        }
     }
 
-    /// A reader's slice. It counts as busy, because the recall usually arrives together with the lease. Lookups
-    /// that the kernel answers look like a pause, so a larger directory is allowed a longer one.
+    pub fn after_waiting(waited: Duration, limits: &'static Limits) -> Option<Self> {
+        (waited <= WAIT_MAX).then_some(Self { waited, ..Self::unused(limits) })
+    }
+
+    /// The slice of a writer that takes its file back from readers. After a short wait it gets no turn: the
+    /// readers had finished, and the programs may be waiting for each other.
+    pub fn after_readers(waited: Duration, limits: &'static Limits) -> Self {
+        let turn = if waited > FOLLOWER.idle { waited.min(FOLLOWER.length) } else { Duration::ZERO };
+        Self { waited, turn: WRITER_SHARE * turn, ..Self::unused(limits) }
+    }
+
+    /// A slice that counts as busy from its grant, because the recall usually arrives together with the lease.
+    pub const fn busy(now: Duration, limits: &'static Limits) -> Self {
+        Self { first_use: now, last_use: now, uses: BUSY, ..Self::unused(limits) }
+    }
+
+    /// The slice of a directory's reader. Lookups that the kernel answers look like a pause, so a larger
+    /// directory is allowed a longer one.
     pub fn for_reader(now: Duration, entries: u64) -> Self {
         let lookups = CACHED_LOOKUP.saturating_mul(u32::try_from(entries).unwrap_or(u32::MAX));
-        let idle = lookups.clamp(READER.idle, READER.length);
-        Self { limits: &READER, waited: Duration::ZERO, idle, first_use: now, last_use: now, uses: BUSY }
+        Self { idle: lookups.clamp(READER.idle, READER.length), ..Self::busy(now, &READER) }
     }
 
     pub fn is_for_reader(&self) -> bool {
-        *self.limits == READER
+        [&READER, &FOLLOWER, &WALK].contains(&self.limits)
     }
 
     pub fn record_use(&mut self, now: Duration) {
@@ -96,11 +120,29 @@ impl TimeSlice {
         self.uses = self.uses.saturating_add(1);
     }
 
+    /// The next pause begins at this time, which may be in the future.
+    pub fn pause_from(&mut self, time: Duration) {
+        self.last_use = time;
+    }
+
+    /// The longest that it can last.
+    pub fn length(&self) -> Duration {
+        self.limits.length.max(self.turn)
+    }
+
+    /// Whether no use can continue it.
+    pub fn is_used_up(&self, now: Duration) -> bool {
+        self.uses > 0 && now >= self.first_use + self.length()
+    }
+
     /// How long the slice lasts without a further use. None: it is over.
     pub fn left(&self, now: Duration, for_reader: bool) -> Option<Duration> {
         let Limits { length, length_for_reader, .. } = *self.limits;
         let length = if for_reader { self.waited.clamp(length_for_reader, length) } else { length };
-        let end = (self.first_use + length).min(self.last_use + self.idle);
+        let mut end = (self.first_use + length).min(self.last_use + self.idle);
+        if for_reader {
+            end = end.max(self.first_use + self.turn);
+        }
         (self.uses > 0 && now < end).then(|| end - now)
     }
 
@@ -111,8 +153,9 @@ impl TimeSlice {
     }
 
     /// Whether a recall that arrives now has to wait.
-    pub fn defers_recall(&self, now: Duration) -> bool {
-        self.uses >= self.limits.uses_min && self.left(now, false).is_some()
+    pub fn defers_recall(&self, now: Duration, for_reader: bool) -> bool {
+        let is_turn = for_reader && self.uses > 0 && now < self.first_use + self.turn;
+        is_turn || (self.uses >= self.limits.uses_min && self.left(now, false).is_some())
     }
 }
 
@@ -125,9 +168,9 @@ mod tests {
         let mut slice = TimeSlice::after_waiting(WAIT_MAX, &FILE).expect("a slice");
         let at = Duration::from_millis;
         slice.record_use(at(100));
-        assert!(!slice.defers_recall(at(100)), "a single write delays no reader");
+        assert!(!slice.defers_recall(at(100), true), "a single write delays no reader");
         (101..110).for_each(|now| slice.record_use(at(now)));
-        assert!(slice.defers_recall(at(110)) && !slice.defers_recall(at(109) + FILE.idle));
+        assert!(slice.defers_recall(at(110), true) && !slice.defers_recall(at(109) + FILE.idle, true));
         (110..=120).for_each(|now| slice.record_use(at(now)));
         assert_eq!(slice.left(at(120), false), None);
         assert!(TimeSlice::after_waiting(2 * WAIT_MAX, &FILE).is_none());
@@ -154,6 +197,19 @@ mod tests {
     fn a_directory_is_kept_from_its_first_use() {
         let mut slice = TimeSlice::after_waiting(Duration::ZERO, &DIRECTORY).expect("a slice");
         slice.record_use(Duration::ZERO);
-        assert!(slice.defers_recall(Duration::ZERO));
+        assert!(slice.defers_recall(Duration::ZERO, false));
+    }
+
+    #[test]
+    fn a_writer_that_readers_held_up_gets_a_turn_that_only_readers_wait_for() {
+        let at = Duration::from_millis;
+        for (waited, turn) in [(1, None), (10, Some(15)), (1000, Some(75))] {
+            let mut slice = TimeSlice::after_readers(at(waited), &FILE);
+            slice.record_use(at(100));
+
+            assert_eq!(slice.left(at(105), true), turn.map(at));
+            assert_eq!(slice.defers_recall(at(105), true), turn.is_some());
+            assert!(!slice.defers_recall(at(105), false));
+        }
     }
 }

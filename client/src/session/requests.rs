@@ -464,10 +464,15 @@ impl SessionState {
                 if let Some(request::Op::Hold(v1::Hold { op: Some(hold::Op::TakeLease(take)) })) =
                     &pending.request.op
                     && pending.reply.as_ref().is_some_and(|reply| !reply.is_closed())
-                    && let Ok(Body::Leased(leased)) = &result
+                    && let Ok(body) = &result
                 {
-                    self.leasing.leases.reserve(InodeNo(take.ino));
-                    self.leasing.leases.begin_slice(InodeNo(take.ino), pending.since.elapsed(), leased);
+                    let ino = InodeNo(take.ino);
+                    if pending.request.compound.is_some_and(|compound| compound.is_speculative) {
+                        self.leasing.leases.begin_walk_slice(ino);
+                    } else if let Body::Leased(leased) = body {
+                        self.leasing.leases.reserve(ino);
+                        self.leasing.leases.begin_slice(ino, pending.since.elapsed(), leased);
+                    }
                 }
 
                 if let Ok(Body::NameChanges(v1::NameChanges { dir: Some(dir), .. })) = &result

@@ -89,7 +89,7 @@ pub struct Client {
 /// | `sync_mutation.rs`, `async_meta/` | change metadata, with or without waiting for the master |
 /// | `permissions.rs` | tell whether the master is certain to allow a call |
 /// | `lease_recall.rs`, `quota_credit.rs` | acquire and return leases, and their quota credit |
-/// | `sharing/` | hand files to other clients, and follow their changes of a directory |
+/// | `sharing/` | hand files to other clients, and follow their changes of directories and files |
 /// | `recovery/` | commit or save data whose lease was lost; keep and replay the journal |
 /// | `atime.rs`, `metrics.rs` | batch access times; count transfers |
 ///
@@ -132,6 +132,10 @@ struct ClientState {
     pub lingering: Arc<ops::file::LingeringOpens>,
     /// Predicts the files that another client reads next.
     pub handoffs: sharing::Handoffs,
+    /// Predicts which of the files that other clients write a program visits next.
+    pub walks: sharing::Walks,
+    /// The files that this client writes, and has let other clients' walks read.
+    pub lent_files: sharing::LentFiles,
     /// Predicts the lookups that an open follows.
     pub open_intent: ops::file::OpenIntent,
     /// The last attributes of removed inodes that a program may still hold.
@@ -367,6 +371,8 @@ impl ClientState {
             tree_scan: tree_scan::TreeScan::default(),
             lingering: Arc::default(),
             handoffs: sharing::Handoffs::default(),
+            walks: sharing::Walks::default(),
+            lent_files: sharing::LentFiles::new(Weak::clone(this)),
             open_intent: ops::file::OpenIntent::default(),
             removed: RemovedInodes::default(),
             closings: Arc::default(),

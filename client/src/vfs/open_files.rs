@@ -84,6 +84,7 @@ impl OpenFile {
         if flags.writes() {
             state.written.store(true, Ordering::Relaxed);
             state.writers.fetch_add(1, Ordering::SeqCst);
+            state.was_read_write.fetch_or(flags.read, Ordering::Relaxed);
         }
 
         Arc::new(Self {
@@ -141,6 +142,8 @@ pub(super) struct FileState {
     first_name: OnceLock<(InodeNo, Bytes)>,
     /// One of the opens is for writing.
     pub written: AtomicBool,
+    /// One of the opens is for reading and writing, as a database's or a writable mapping's is.
+    pub was_read_write: AtomicBool,
     /// The size up to which its quotas let it grow under the current write lease; the maximum if it has no
     /// credit of its own.
     pub credit: AtomicU64,
@@ -220,6 +223,7 @@ impl OpenFiles {
                 writers: AtomicUsize::new(0),
                 first_name: OnceLock::new(),
                 written: AtomicBool::new(false),
+                was_read_write: AtomicBool::new(false),
                 credit: AtomicU64::new(u64::MAX),
                 exempt_from: AtomicU64::new(0),
                 keeps_versions: AtomicBool::new(false),

@@ -59,13 +59,18 @@ impl Core {
     pub fn may_be_left(&self, ino: InodeNo, now: Duration) -> bool {
         let Some(inode) = self.inodes.get(&ino).filter(|inode| !inode.is_clean()) else { return true };
         let roomy_at = self.pools.get(&inode.policy).and_then(|pool| pool.roomy_at);
-        let is_healthy = within(roomy_at, RECENT, now)
-            && within(self.health.committed_at, RECENT, now)
-            && !within(self.health.failed_at, REMEMBERED, now);
-        let is_little = || inode.held_bytes() <= SMALL && self.used() <= self.settings.memory / 4;
+        let has_heard = within(roomy_at, RECENT, now) && within(self.health.committed_at, RECENT, now);
+
+        has_heard && inode.held_bytes() <= SMALL && self.is_keeping_up(now)
+    }
+
+    /// Whether write-back has no backlog, and shows no sign of trouble.
+    pub(super) fn is_keeping_up(&self, now: Duration) -> bool {
         let makes_progress =
             |chunk: &OpenChunk| !chunk.is_waiting() || within(Some(chunk.progress_at), RECENT, now);
 
-        is_healthy && is_little() && self.chunks.values().all(makes_progress)
+        !within(self.health.failed_at, REMEMBERED, now)
+            && self.used() <= self.settings.memory / 4
+            && self.chunks.values().all(makes_progress)
     }
 }

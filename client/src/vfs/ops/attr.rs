@@ -3,7 +3,6 @@
 use super::file::Truncation;
 use crate::cache::Touched;
 use crate::data::AttrSet;
-use crate::data::read::layout::LayoutTicket;
 use crate::leases::{Kind, LeaseTerm, Seen};
 use crate::vfs::{Client, ClientState, attr_of, check_name, entry};
 use dfs_proto::posix::credentials::PRIVILEGED;
@@ -29,6 +28,9 @@ impl Client {
         let may_search = || inner.cache.last_attr(parent).is_some_and(lets_search);
         let mut cached = self.cached_lookup(parent, name);
         if cached.is_none() && may_search() {
+            if let Some((ino, _)) = self.cached_name(parent, name) {
+                Box::pin(inner.visit(ino)).await;
+            }
             Box::pin(inner.prepare_lookup(parent, name)).await?;
             if self.cached_lookup(parent, name).is_none() {
                 Box::pin(inner.fetch_for_scan(cred, parent)).await;
@@ -178,6 +180,11 @@ impl Client {
     /// ErrorStale when the inode is gone, and the session's.
     pub async fn getattr(&self, ino: InodeNo) -> FsResult<Attr> {
         self.inner.settle_lost_soon(ino).await;
+        // A mount polls the sizes of its open files, which is no walk.
+        if !self.is_leased(ino) && !self.is_open(ino) {
+            Box::pin(self.inner.visit(ino)).await;
+        }
+
         match self.cached_attr(ino) {
             Some((attr, _)) => Ok(attr),
             None => match self.inner.fetch_attr(ino).await {
@@ -410,7 +417,9 @@ impl ClientState {
         let found = response.result.and_then(|body| match body {
             v1::answer::Body::Layout(layout) => attr_of(layout.attr).inspect(|attr| {
                 self.open_intent.got_layout();
-                self.learn_leased_layout(attr, &layout, response.seen, layout_ticket);
+                if self.may_cache_layout(attr, response.seen) {
+                    self.data.learn_layout(InodeNo(attr.ino), &layout, layout_ticket);
+                }
             }),
             other => entry(other),
         });
@@ -432,20 +441,12 @@ impl ClientState {
         }
     }
 
-    /// Caches the layout from a lookup, which does not wait for this client's own changes of the file.
-    fn learn_leased_layout(
-        &self,
-        attr: &Attr,
-        layout: &v1::Layout,
-        seen: Option<Seen>,
-        ticket: LayoutTicket,
-    ) {
+    /// Whether to cache the layout from a request that does not wait for this client's own changes of the file.
+    pub(in crate::vfs) fn may_cache_layout(&self, attr: &Attr, seen: Option<Seen>) -> bool {
         let ino = InodeNo(attr.ino);
         let leases = self.session.leases();
         let is_leased = seen.is_some_and(|seen| leases.term_at(ino, seen).is_some());
-        if is_leased && leases.kind(ino) == Some(Kind::Read) && !leases.predates_resize(ino, attr.version) {
-            self.data.learn_layout(ino, layout, ticket);
-        }
+        is_leased && leases.kind(ino) == Some(Kind::Read) && !leases.predates_resize(ino, attr.version)
     }
 
     /// The last attributes of a removed directory, FIFO, socket or device, which a program may still hold. If

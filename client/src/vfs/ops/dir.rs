@@ -227,6 +227,9 @@ impl ClientState {
                 *attr = self.overlaid(newest);
             }
         }
+        if plus {
+            self.record_listed(dir, page.entries.iter().map(|entry| InodeNo(entry.ino)));
+        }
         Ok((page, cache.edition_of(&ticket, dir)))
     }
 

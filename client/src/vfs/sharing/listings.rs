@@ -122,10 +122,14 @@ impl ClientState {
         Ok(())
     }
 
-    async fn prefetch_attrs(&self, dir: InodeNo, inos: Vec<InodeNo>) {
+    async fn prefetch_attrs(&self, dir: InodeNo, mut inos: Vec<InodeNo>) {
+        // A callback to their writer would bring no lease.
+        inos.retain(|ino| !self.walks.is_in_group(*ino));
+
         self.session.leases().prolong_reader_slice(dir);
         let fetch = |ino| async move { drop(self.fetch_attr(ino).await) };
-        let all = futures::stream::iter(inos).for_each_concurrent(PREFETCHES_MAX, fetch);
+        let all = futures::stream::iter(inos.clone()).for_each_concurrent(PREFETCHES_MAX, fetch);
         let _in_time = tokio::time::timeout(PREFETCH_WAIT, all).await;
+        self.record_listed(dir, inos.into_iter());
     }
 }

@@ -10,6 +10,8 @@ use std::time::Duration;
 
 /// Limit on the files batched into one sync.
 const BATCH_MAX: usize = 64;
+/// A file with more buffered bytes is a stream, which a flush would interrupt for too long.
+const CHEAP_FLUSH_MAX: u64 = 1 << 20;
 
 impl Core {
     /// Requests a sync and commit of all of an inode's data. Returns the waiter to wake then, or None if it
@@ -88,6 +90,16 @@ impl Core {
             self.add_to_batch(ino, now);
         }
         Ok(left)
+    }
+
+    /// Whether a flush of an inode would take only a moment. If so, the inode joins the next batch.
+    pub fn batch_if_cheap(&mut self, ino: InodeNo, now: Duration) -> bool {
+        let Some(inode) = self.inodes.get(&ino).filter(|inode| !inode.is_clean()) else { return true };
+        let is_cheap = inode.held_bytes() <= CHEAP_FLUSH_MAX && self.is_keeping_up(now);
+        if is_cheap {
+            self.add_to_batch(ino, now);
+        }
+        is_cheap
     }
 
     /// Starts write-back of the current batch now, because a caller waits for it.

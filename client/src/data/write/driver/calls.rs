@@ -26,6 +26,10 @@ impl Writer {
         self.with(Core::start_batch);
     }
 
+    pub(crate) fn batch_if_cheap(&self, ino: InodeNo) -> bool {
+        self.with(|core, now| core.batch_if_cheap(ino, now))
+    }
+
     pub(crate) fn set_attrs(&self, ino: InodeNo, cred: &Cred, set: AttrSet) -> bool {
         let ctime = self.master.now();
         self.with(|core, now| core.set_attrs(ino, cred, set, ctime, now))

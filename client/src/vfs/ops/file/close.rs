@@ -164,6 +164,10 @@ impl Client {
             inner.abandon(ino);
         }
 
+        if remains == AfterClose::Named && !flags.writes() {
+            inner.finish_reading(ino);
+        }
+
         let hands_off = remains == AfterClose::Named && inner.is_handoff(&file);
         if inner.data.dirty(ino).is_none() && !hands_off {
             if remains != AfterClose::Open && file.state.written.load(Ordering::Relaxed) {

@@ -38,6 +38,7 @@ impl Client {
         let transfer = inner.transfer(file.ino, file.uid);
         let truncations = || file.state.truncations.load(Ordering::SeqCst);
         let mut conflicts = 0;
+        let mut may_queue = file.ino.is_live();
 
         loop {
             inner.settle_lost(file.ino).await?;
@@ -55,6 +56,13 @@ impl Client {
                 return Ok(Bytes::new());
             }
 
+            // These attributes may be another client's, whose data needs a recall anyway.
+            if tenure.is_none() && std::mem::take(&mut may_queue) {
+                Box::pin(inner.lease_for_reading(file.ino)).await?;
+                continue;
+            }
+
+            let _reading = leases.begin_reading(file.ino);
             if !file.noatime.load(Ordering::Relaxed) {
                 inner.accessed(&attr);
             }
@@ -102,6 +110,9 @@ impl Client {
     /// The lease under which an inode may be read and cached. Queues for one if there is none. None: no lease
     /// is available now.
     pub async fn read_lease(&self, ino: InodeNo) -> Option<LeaseTerm> {
+        if !self.is_leased(ino) {
+            Box::pin(self.inner.visit(ino)).await;
+        }
         self.inner.take_read_lease(ino).await
     }
 

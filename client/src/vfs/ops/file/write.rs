@@ -142,7 +142,7 @@ impl Client {
         loop {
             inner.settle_lost(ino).await?;
             // No other client can move the end while this client holds the write lease.
-            inner.take_write_lease(ino).await?;
+            inner.lease_for_writing(ino).await?;
             inner.check_mutable(ino, u64::MAX).await?;
 
             // Recovery moves the end, so it must be over before the size is read.
@@ -232,7 +232,7 @@ impl ClientState {
         match under {
             // Only the lost lease was in the way.
             Under::AnyLease(leases) if leases.tenure(ino).is_some() => Ok(()),
-            _ => Ok(self.take_write_lease(ino).await?),
+            _ => Ok(self.lease_for_writing(ino).await?),
         }
     }
 
