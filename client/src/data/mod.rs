@@ -101,7 +101,7 @@ impl DataPlane {
         Arc::new(Self { writer, reader })
     }
 
-    /// Whether the file's whole committed layout is cached.
+    /// Whether the file's committed layout is cached, or its end, which is all that a follower reads.
     #[must_use]
     pub fn knows_layout(&self, attr: &Attr) -> bool {
         self.reader.knows_layout(attr)
@@ -371,7 +371,7 @@ impl DataPlane {
 
     /// Caches a layout that starts at offset 0 ([`v1::Opened`]).
     pub fn learn_layout(&self, ino: InodeNo, layout: &v1::Layout, asked: LayoutTicket) {
-        self.reader.learn_layout(ino, layout, asked);
+        self.reader.learn_layout(ino, layout, 0, asked);
     }
 
     /// Invalidates the layout after a change that bypassed the write path: a truncate, clone or hole punch.

@@ -116,10 +116,11 @@ pub(super) async fn run(inner: Weak<ClientState>, mut events: mpsc::UnboundedRec
                     );
                     inner.cache.disown_attr(ino);
                 }
-                SessionEvent::Tell(v1::Ask { ask, ino: 0, version: patience_ms }) => {
+                SessionEvent::Tell(v1::Ask { ask, ino: 0, version: patience_ms, .. }) => {
                     let settled = inner.write_back_within(Duration::from_millis(patience_ms)).await;
-                    inner.session.tell(v1::Told { ask, attr: None, settled });
+                    inner.session.tell(v1::Told { ask, settled, ..v1::Told::default() });
                 }
+                SessionEvent::Tell(callback) if callback.proposes_recall => inner.answer_proposal(callback),
                 SessionEvent::Tell(callback) => inner.answer_getattr_callback(callback).await,
             }
         });
@@ -154,7 +155,7 @@ impl ClientState {
         }
 
         let attr = self.attr_with_buffered_changes(ino).await;
-        self.session.tell(v1::Told { ask: callback.ask, attr, settled });
+        self.session.tell(v1::Told { ask: callback.ask, attr, settled, agrees: false });
     }
 
     /// Returns a lease after the flush, however long that takes, unless the leader revokes it.

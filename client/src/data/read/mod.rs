@@ -249,7 +249,7 @@ impl Reader {
     }
 
     pub(crate) fn knows_layout(&self, attr: &dfs_proto::v1::Attr) -> bool {
-        attr.size == 0 || self.layouts.knows(InodeNo(attr.ino), 0, attr.size, attr.version)
+        attr.size == 0 || self.layouts.knows(InodeNo(attr.ino), attr.size - 1, attr.size, attr.version)
     }
 
     pub(crate) fn reads_on(&self, ino: InodeNo) -> bool {
@@ -261,10 +261,10 @@ impl Reader {
         self.layouts.asking()
     }
 
-    /// Caches a layout that starts at offset 0.
-    pub(crate) fn learn_layout(&self, ino: InodeNo, layout: &Layout, ticket: LayoutTicket) {
+    /// Caches a layout that starts at `from`.
+    pub(crate) fn learn_layout(&self, ino: InodeNo, layout: &Layout, from: u64, ticket: LayoutTicket) {
         self.locations.learn(&layout.chunks);
-        self.layouts.learn(ino, layout, 0, layout.complete_to, ticket);
+        self.layouts.learn(ino, layout, from, layout.complete_to, ticket);
     }
 
     /// The segments of `[from, to)` and their end, which is below `to` only with [`ANY_VERSION`]. `whole`:
