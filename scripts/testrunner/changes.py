@@ -68,6 +68,7 @@ RULES: dict[str, list[str]] = {
     "client/src/journal/*": ["journal"],
     "client/src/session/*": ["faults/outages"],
     "client/src/vfs/recovery/*": ["journal", "faults/outages"],
+    "client/src/vfs/sharing/*": ["mount/following", "mount/round_trips"],
     "mount/*": ["posix/pjdfstest", "posix/programs", "mount/names"],
     "mount/src/fuse/file_cache/*": ["bytes", "mount/sizes"],
     "mount/src/process/*": ["mount/mount_helper", "mount/crashes", "mount/takeover", "defaults/options"],

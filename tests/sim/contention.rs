@@ -1,5 +1,5 @@
 //! Two clients compete for one file, lock or directory. Their results are right, both make progress, and few
-//! operations need a request.
+//! operations need a request. Nor do clients that follow files starve their writer.
 
 use crate::mishaps::{Outcome, Site};
 use crate::seeds::Report;
@@ -7,6 +7,8 @@ use crate::workload::Violation;
 use crate::world;
 use dfs_client::{Client, ClientConfig, Cred, InodeNo, OpenFile, OpenFlags, Privileges, v1};
 use dfs_env::Env;
+use futures::future::try_join_all;
+use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -14,6 +16,8 @@ use tokio::time::{Instant, sleep};
 pub const ROOT: &Cred = &Cred { uid: 0, gid: 0, groups: Vec::new() };
 pub const READ_WRITE: OpenFlags =
     OpenFlags { read: true, write: true, append: false, truncate: false, exec: false, sync: false };
+const READ_ONLY: OpenFlags = OpenFlags { write: false, ..READ_WRITE };
+const WRITE_ONLY: OpenFlags = OpenFlags { read: false, ..READ_WRITE };
 pub const LATENCY: Duration = Duration::from_millis(1);
 /// How long the clients compete, and how many operations each does in a millisecond.
 const RACE: Duration = Duration::from_millis(1500);
@@ -127,6 +131,63 @@ async fn directory(clients: &[Client; 2]) -> Outcome<u64> {
     Ok(changes)
 }
 
+/// Appends a byte to each of some logs every few milliseconds. Each follower keeps checking their sizes, and
+/// with `reads` their last bytes. Returns the rounds of the writer and of the slowest follower.
+async fn follow(writer: &Client, followers: &[Client], files: usize, reads: bool) -> Outcome<(u64, u64)> {
+    let mut logs = Vec::new();
+    for number in 0..files {
+        let name = format!("{files}.{}.{number}.log", followers.len());
+        logs.push(writer.create_open(ROOT, new_file(&name), WRITE_ONLY).await?.1);
+    }
+    let end = Instant::now() + RACE;
+    let written = Cell::new(0_u64);
+
+    let write = async || -> Outcome<()> {
+        while Instant::now() < end {
+            for log in &logs {
+                writer.append(log, b"x", &Privileges::Keep).await?;
+            }
+            written.set(written.get() + 1);
+            sleep(3 * LATENCY).await;
+        }
+        Ok(())
+    };
+    let watch = async |follower: &Client| -> Outcome<u64> {
+        let mut rounds = 0;
+        let opened = if reads { Some(follower.open(ROOT, logs[0].ino, READ_ONLY).await?) } else { None };
+        while Instant::now() < end {
+            for log in &logs {
+                let size = written.get();
+                assert!(follower.getattr(log.ino).await?.size >= size, "a stale size");
+            }
+            if let (Some(file), Some(last)) = (&opened, written.get().checked_sub(1)) {
+                assert_eq!(follower.read(file, last, 1).await?, b"x"[..]);
+            }
+            rounds += 1;
+            sleep(LATENCY).await;
+        }
+        Ok(rounds)
+    };
+
+    let ((), rounds) = tokio::try_join!(write(), try_join_all(followers.iter().map(watch)))?;
+    Ok((written.get(), rounds.into_iter().min().unwrap_or(0)))
+}
+
+async fn followed_logs(env: Env) -> Outcome<u64> {
+    let writer = connect(env.clone()).await?;
+    let followers = try_join_all((0..3).map(|_| connect(env.clone()))).await?;
+    let (alone, _) = follow(&writer, &[], 1, false).await?;
+
+    let mut total = 0;
+    for (files, reads) in [(1, true), (20, false)] {
+        let (written, watched) = follow(&writer, &followers, files, reads).await?;
+        assert!(2 * written > alone, "the writer of {files} files made {written} of {alone} rounds");
+        assert!(watched >= 10, "a follower of {files} files made {watched} rounds");
+        total += written;
+    }
+    Ok(total)
+}
+
 pub fn run(seed: u64) -> Result<Report, Violation> {
     let mut site = Site::start(seed)?;
     site.sim.set_max_message_latency(LATENCY);
@@ -134,5 +195,6 @@ pub fn run(seed: u64) -> Result<Report, Violation> {
         let clients = [connect(env.clone()).await?, connect(env).await?];
         Ok(log_and_counter(&clients).await? + directory(&clients).await?)
     })?;
-    Ok(Report::from([("operations".to_owned(), operations)]))
+    let followed = site.run(followed_logs)?;
+    Ok(Report::from([("operations".to_owned(), operations), ("followed_rounds".to_owned(), followed)]))
 }
