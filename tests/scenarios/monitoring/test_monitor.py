@@ -130,7 +130,7 @@ def test_top_names_the_busy_client_and_its_directory(cluster):
     Path(cluster.place("busy"), "hot\x1b[2J").mkdir()
     cluster.spawn(
         "work",
-        ["sh", "-c", f"cd {cluster.place('busy')}/hot*; while sleep 0.02; do printf %9999s >>file; done"],
+        ["sh", "-c", f"cd {cluster.place('busy')}/hot*; while sleep 0.02; do printf %9999s >>file; mv file moved; mv moved file; done"],
     )
 
     def tmux(*arguments, check=True):
@@ -169,6 +169,9 @@ def test_top_names_the_busy_client_and_its_directory(cluster):
         assert first["client"] == "busy", report
         assert first["written_bytes_per_second"] > 0, report
         assert report["users"][0]["uid"] == 0, report
+        assert {"busy"} == {row["client"] for row in report["waits"] if row["cause"] == "operation"}, report
+        tmux("send-keys", "w")
+        shows(r"q quit\n\n.*CAUSE.*\n(.*\n)*.*operation: this kind of change always waits")
         tmux("send-keys", "n")
         shows(r"q quit\n\n.*CHUNK DAEMON")
         tmux("send-keys", "q")

@@ -152,12 +152,36 @@ fn no_open_is_delegated_while_a_change_of_permissions_is_unanswered() {
     let chmod = v1::SetAttr { ino: FILE, mode: Some(0o644), ..v1::SetAttr::default() };
     let made = v1::Behind { made: at(5), ..v1::Behind::default() };
     submit_op(&mut state, mutation::Op::SetAttr(chmod), made, FILE, false);
-    assert!(!state.open_delegated(&Cred::default(), InodeNo(FILE), None));
+    let user = Cred::nobody();
+    assert!(!state.open_delegated(&user, InodeNo(FILE), Some(5)));
+    assert!(!state.open_delegated(&user, InodeNo(FILE), Some(user.uid)), "the change may be a chown");
 
     let requests = sent(&mut state);
     let attr = Some(v1::Attr { ino: FILE, version: 9, ctime: at(5), ..v1::Attr::default() });
     reply(&mut state, requests[0].seq, Body::Entry(v1::Entry { attr, ..v1::Entry::default() }));
-    assert!(state.open_delegated(&Cred::default(), InodeNo(FILE), None));
+    assert!(state.open_delegated(&user, InodeNo(FILE), Some(5)));
+}
+
+#[test]
+fn only_the_owners_delegated_open_survives_a_chmod() {
+    let mut state = connected();
+    let user = Cred::nobody();
+    assert!(state.open_delegated(&user, InodeNo(FILE), Some(user.uid)));
+    assert!(!state.endangers_open(FILE, Some(user.uid)));
+    assert!(state.endangers_open(FILE, Some(5)) && state.endangers_open(FILE, None));
+}
+
+#[test]
+fn a_version_whose_data_is_lost_is_given_up_alone() {
+    let mut state = connected();
+    let keep = v1::tree_change::Op::KeepVersion(v1::KeepVersion::default()).on(InodeNo(FILE));
+    let place = submit_op(&mut state, keep, v1::Behind { made: at(5), ..v1::Behind::default() }, FILE, true);
+    unlink(&mut state, OTHER, false);
+
+    assert_eq!(state.followed(place, Err(ErrorCode::ErrorIo.into())).failed_ops.len(), 1);
+    let requests = sent(&mut state);
+    assert!(matches!(requests[..], [ref only] if matches!(change_in(only), Some(mutation::Op::Unlink(_)))));
+    assert!(state.async_meta.tracker.deferred_errors.report_to_sync(None).is_ok());
 }
 
 #[test]
