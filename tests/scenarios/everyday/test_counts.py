@@ -7,6 +7,7 @@ settings, in a directory that root has made on another. `pytest -s` shows the co
 import contextlib
 import functools
 import itertools
+import math
 import os
 import time
 from collections import Counter
@@ -27,8 +28,11 @@ TEAM = 2000
 NOBODY = 65534
 # Root needs next to no round trip in most steps, so a single step may exceed twice that by this many.
 STEP_ALLOWANCE = FILES // 10
-OTHERS_ROUND_TRIPS_PER_FILE = 1 / 3
-# Asynchronous operations share a log entry if they are close in time, so a busy machine makes more entries.
+ROUND_TRIPS_PER_FILE = 1 / 3
+# The round trips for the path to a tree whose directories another machine has leased, whatever its size.
+FIRST_CONTACT = 40
+# Operations share a log entry if they are close in time, and a few calls wait only if they meet a commit in flight.
+# A change in the machine's load can thus spoil a comparison. A wait for each file spoils all of them.
 ATTEMPTS = 4
 
 
@@ -181,43 +185,42 @@ def table(name, counts, root):
     return "\n".join(lines)
 
 
-def compare(site, name, condition, baseline, work):
-    """Returns the counts of the condition, and their table."""
+def steps_above(counts, limit):
+    return [f"round trips of {step}" for step in counts.entries if counts.row(step)[0] > limit(step)]
+
+
+def excesses(counts, root, step_max):
+    """What is more than twice that of root, or more than `step_max` round trips."""
+    found = steps_above(counts, lambda step: min(2 * root.row(step)[0] + STEP_ALLOWANCE, step_max))
+    for what, count, root_count in zip(("round trips", "log entries"), counts.row(), root.row(), strict=True):
+        assert count > 0, f"no {what} were counted"
+        if count > 2 * root_count:
+            found.append(f"{what} in total")
+    return found
+
+
+def compare(site, name, condition, baseline, work, step_max=math.inf):
     for attempt in range(ATTEMPTS):
         root = site.baseline(baseline, work, anew=attempt > 0)
         counts = site.measure(condition, work)
         shown = table(name, counts, root)
         print(f"\n{shown}")
 
-        (trips, entries), (root_trips, root_entries) = counts.row(), root.row()
-        slow = [step for step in work.steps if counts.row(step)[0] > 2 * root.row(step)[0] + STEP_ALLOWANCE]
-        if slow or not 0 < trips <= 2 * root_trips:
-            pytest.fail(f"more than twice the round trips of root: {', '.join(slow) or 'total'}\n{shown}", pytrace=False)
-        if 0 < entries <= 2 * root_entries:
-            return counts, shown
-    pytest.fail(f"more than twice the log entries of root, {ATTEMPTS} times\n{shown}", pytrace=False)
-
-
-def check_few_round_trips(counts, limit, shown):
-    slow = [step for step in counts.entries if counts.row(step)[0] > limit]
-    if slow:
-        pytest.fail(f"more than {limit:.0f} round trips: {', '.join(slow)}\n{shown}", pytrace=False)
-
-
-def test_root_waits_for_few_of_its_own_files(site):
-    """Otherwise twice as much would be no bound."""
-    root = site.baseline(ROOT, OWN_FILES)
-    shown = table("root", root, root)
-    print(f"\n{shown}")
-    check_few_round_trips(root, FILES / 4, shown)
+        found = excesses(counts, root, step_max)
+        if not found:
+            return
+    pytest.fail(f"too many in {ATTEMPTS} attempts: {'; '.join(found)}\n{shown}", pytrace=False)
 
 
 @pytest.mark.parametrize("name", CONDITIONS)
 def test_own_files(site, name):
-    compare(site, name, CONDITIONS[name], BASELINES.get(name, ROOT), OWN_FILES)
+    # Twice as many as root would be no bound if root waited for each file.
+    step_max = math.inf if name in BASELINES else FILES * ROUND_TRIPS_PER_FILE
+    compare(site, name, CONDITIONS[name], BASELINES.get(name, ROOT), OWN_FILES, step_max)
 
 
-@pytest.mark.parametrize("name", ["home", "default_acl", "snapshots"])
+@pytest.mark.parametrize("name", ["hard_mount", "home", "default_acl", "snapshots"])
 def test_files_of_another_machine(site, name):
-    counts, shown = compare(site, name, CONDITIONS[name], replace(ROOT, is_made_elsewhere=True), OTHERS_FILES)
-    check_few_round_trips(counts, FILES * OTHERS_ROUND_TRIPS_PER_FILE, shown)
+    baseline = replace(ROOT, is_made_elsewhere=True)
+    condition = replace(CONDITIONS[name], is_made_elsewhere=True)
+    compare(site, name, condition, baseline, OTHERS_FILES, FILES * ROUND_TRIPS_PER_FILE + FIRST_CONTACT)
