@@ -35,6 +35,8 @@ const STALE_MAX: usize = 4 * BEHIND_MAX;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Barrier {
     Nothing,
+    /// Only the operation at this position.
+    One(QueuePosition),
     /// All operations of this session up to this position.
     Own(QueuePosition),
     /// All operations up to this position.
@@ -65,6 +67,8 @@ pub(crate) struct OpTracker {
     touched: HashMap<u64, QueuePosition>,
     born: HashMap<u64, QueuePosition>,
     opened: HashMap<u64, QueuePosition>,
+    /// The last open for writing, which the file's commits need.
+    opened_to_write: HashMap<u64, QueuePosition>,
     /// The last resize, which needs the file to be open.
     resized: HashMap<u64, QueuePosition>,
     /// The last request for a version, which needs that too.
@@ -166,6 +170,18 @@ impl OpTracker {
         self.last_open = Some(place);
     }
 
+    /// The same for an open for writing.
+    pub fn opens_to_write(&mut self, place: QueuePosition, ino: u64) {
+        self.opens(place, ino);
+        self.opened_to_write.insert(ino, place);
+    }
+
+    /// The barrier for such an open. It does not include earlier operations, which may wait for other data.
+    pub fn write_open(&self, ino: u64) -> Barrier {
+        let unanswered = self.opened_to_write.get(&ino).filter(|place| self.unanswered.contains(place));
+        unanswered.map_or(Barrier::Nothing, |place| Barrier::One(*place))
+    }
+
     /// Records that an operation resizes a file.
     pub fn resizes(&mut self, place: QueuePosition, ino: u64) {
         self.resized.insert(ino, place);
@@ -239,6 +255,7 @@ impl OpTracker {
             &mut self.touched,
             &mut self.born,
             &mut self.opened,
+            &mut self.opened_to_write,
             &mut self.resized,
             &mut self.versioned,
             &mut self.rights_changed,
@@ -265,6 +282,7 @@ impl OpTracker {
     pub fn is_over(&self, after: Barrier) -> bool {
         match after {
             Barrier::Nothing => true,
+            Barrier::One(place) => !self.unanswered.contains(&place),
             Barrier::Own(place) => {
                 self.unanswered.range(self.own_from..).next().is_none_or(|oldest| *oldest > place)
             }

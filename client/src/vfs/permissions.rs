@@ -171,7 +171,7 @@ impl ClientState {
     }
 
     /// Asks for the ACLs that the leader has not sent with the lease.
-    async fn fetch_acls(&self, attr: &Attr) -> Option<()> {
+    pub(super) async fn fetch_acls(&self, attr: &Attr) -> Option<()> {
         let ticket = self.cache.ticket();
         let fetch = async |exists: bool, name: &'static [u8]| {
             if !exists {

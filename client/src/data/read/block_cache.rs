@@ -358,8 +358,9 @@ impl BlockCache {
         let key = (chunk, start);
         let end = start + bytes.len() as u64;
 
-        // A shorter run at the same offset would hide the rest of the longer one.
-        if runs.len_of(key).is_some_and(|old| old >= bytes.len()) {
+        // A run within a longer one would hide the rest of that.
+        let before = runs.keys.range((chunk, 0)..=key).next_back().copied();
+        if before.is_some_and(|old| runs.len_of(old).is_some_and(|len| old.1 + len as u64 >= end)) {
             return;
         }
 
@@ -392,6 +393,8 @@ mod tests {
         assert_eq!(blocks.get(ChunkId(2), 110, 5), None);
         blocks.put(ChunkId(1), &run(100, 10));
         assert!(blocks.get(ChunkId(1), 140, 5).is_some(), "the longer run stays");
+        blocks.put(ChunkId(1), &run(120, 10));
+        assert!(blocks.get(ChunkId(1), 140, 5).is_some(), "a run within it hides nothing");
     }
 
     #[test]

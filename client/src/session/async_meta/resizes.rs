@@ -32,14 +32,13 @@ impl SessionState {
 
 impl Session {
     /// Queues the open of a write-leased file without waiting for it. The file's commits and its close wait
-    /// as for a resize. False: ask the master.
+    /// for the answer. False: ask the master.
     pub(crate) fn open_async(&self, cred: &Cred, open: v1::Open) -> bool {
         let mut state = self.shared.state();
         let now = Instant::now();
         let ino = open.ino;
         let ops = &state.async_meta;
-        let is_settled =
-            ops.queue.is_empty() && ops.replay.is_over() && ops.tracker.of(ino) == Barrier::Nothing;
+        let is_settled = ops.replay.is_over() && ops.tracker.of(ino) == Barrier::Nothing;
         // For a user identity the master also checks the file's path.
         let is_path_settled = self.user().is_none() || !ops.tracker.is_changing_any_rights();
         let may_be_async = is_settled
@@ -52,8 +51,7 @@ impl Session {
         }
 
         let place = state.async_meta.place([ino], None);
-        state.async_meta.tracker.opens(place, ino);
-        state.async_meta.tracker.resizes(place, ino);
+        state.async_meta.tracker.opens_to_write(place, ino);
 
         let op = Some(request::Op::Hold(v1::Hold { op: Some(hold::Op::Open(open)) }));
         let request = v1::Request { cred: Some(cred.clone()), op, ..v1::Request::default() };
@@ -63,14 +61,14 @@ impl Session {
         true
     }
 
-    /// Waits until a file's resizes are answered. `ErrorConflict`: its buffered writes relied on one that was
+    /// Waits until a file's open and its resizes are answered. `ErrorConflict`: its buffered writes relied on one that was
     /// refused.
     pub(crate) async fn await_resizes(&self, ino: InodeNo, written: Option<v1::Timestamp>) -> FsResult<()> {
-        let (count, barrier) = {
+        let (count, barriers) = {
             let tracker = &self.shared.state().async_meta.tracker;
-            (tracker.refused_resizes.count(), tracker.last_resize(ino.get()))
+            (tracker.refused_resizes.count(), [tracker.write_open(ino.get()), tracker.last_resize(ino.get())])
         };
-        if barrier != Barrier::Nothing {
+        for barrier in barriers.into_iter().filter(|barrier| *barrier != Barrier::Nothing) {
             self.shared.catch_up(|_| barrier, None).await?;
         }
 

@@ -4,6 +4,7 @@ use super::{Operand, OrWait, Order, Reliance, require};
 use crate::data::AttrSet;
 use crate::vfs::ClientState;
 use dfs_proto::InodeNo;
+use dfs_proto::posix::credentials::{GROUP_EXEC, SET_GID};
 use dfs_proto::v1::{self, Attr, Cred, Kind, WaitCause, mutation};
 
 const OWNER_WRITES: u32 = 0o200;
@@ -23,7 +24,9 @@ impl ClientState {
         let set = set.if_certain(cred, &shown)?;
         let is_unsafe =
             order.as_ref().is_some_and(|order| self.endangers_requests(order, set, &known, &shown));
-        if is_unsafe || !self.may_give_away(&shown, change) {
+        // Whether a later write clears this bit depends on the writer's groups.
+        let depends_on_writer = set.mode.is_some_and(|mode| mode & (SET_GID | GROUP_EXEC) == SET_GID);
+        if is_unsafe || depends_on_writer || !self.may_give_away(&shown, change) {
             return None;
         }
 

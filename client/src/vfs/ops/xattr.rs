@@ -6,6 +6,7 @@ use crate::vfs::{Client, ClientState, entry, unexpected};
 use bytes::Bytes;
 use dfs_proto::posix::acl;
 use dfs_proto::posix::attr::CAPABILITY;
+use dfs_proto::posix::permissions::Permissions;
 use dfs_proto::v1::{self, Attr, Cred, ErrorCode, answer, mutation, query};
 use dfs_proto::{FsError, FsResult, InodeNo, limits};
 
@@ -47,6 +48,11 @@ impl Client {
             return Err(ErrorCode::ErrorNoData.into());
         }
 
+        if [acl::ACCESS, acl::DEFAULT].contains(&name)
+            && let Some(known) = self.inner.cached_permissions(ino).filter(Permissions::lacks_acls)
+        {
+            Box::pin(self.inner.fetch_acls(&known.attr)).await;
+        }
         if let Some(value) = self.cached_acl(ino, name) {
             return Ok(value);
         }

@@ -354,6 +354,15 @@ mod tests {
     }
 
     #[test]
+    fn an_acl_that_another_client_may_have_changed_is_not_removed() {
+        let set = AttrSet { mode: Some(0o644), removes_acl: true, ..AttrSet::default() };
+        let untouched = Attr { has_acl: true, ..file(10, 1) };
+        assert_eq!(baseline().merge_attrs(set, &untouched), Ok(set));
+        let changed = Attr { version: 1, ctime: at(2), ..untouched };
+        assert_eq!(baseline().merge_attrs(set, &changed), Err(Conflict::Changed));
+    }
+
+    #[test]
     fn a_later_chmod_wins_but_gives_the_data_no_privileges() {
         let set = AttrSet { mode: Some(0o666), gid: Some(5), ..AttrSet::default() };
         let now = Attr { mode: 0o4700, ..file(10, 1) };
