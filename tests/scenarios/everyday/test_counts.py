@@ -7,7 +7,6 @@ settings, in a directory that root has made on another. `pytest -s` shows the co
 import contextlib
 import functools
 import itertools
-import math
 import os
 import time
 from collections import Counter
@@ -19,13 +18,16 @@ from harness.basics import run
 
 from .secure_cluster import SecureCluster
 from .waits import Collector
-from .work import FILES, OTHERS_FILES, OWN_FILES, describe, make_source
+from .work import DIRECTORIES, FILES, OTHERS_FILES, OWN_FILES, describe, make_source
 
 pytestmark = pytest.mark.needs("git", "rsync", "setfacl", "/usr/bin/python3")
 
 USER = 1000
 TEAM = 2000
 NOBODY = 65534
+# `cp -a` removes the default ACL that a copied directory inherits, which is durable on return for root too. Each of
+# its two trees thus waits twice for each directory: for the earlier changes, and for this one.
+ACL_REMOVALS = 2 * 2 * (DIRECTORIES + 1)
 # Root needs next to no round trip in most steps, so a single step may exceed twice that by this many.
 STEP_ALLOWANCE = FILES // 10
 ROUND_TRIPS_PER_FILE = 1 / 3
@@ -71,8 +73,6 @@ CONDITIONS = {
     "versions": Condition(policies=("set --versions 10 {}",)),
     "snapshots": Condition(policies=("snapshot create {} before",)),
 }
-# A close that keeps a version promises that the data is durable, so root must get the same promise.
-BASELINES = {"versions": replace(ROOT, options="soft,flush_on_close")}
 
 
 @dataclass
@@ -85,7 +85,8 @@ class Counts:
     def row(self, step=None):
         """The round trips and log entries of a step, or of all."""
         steps = [step] if step else self.entries
-        return sum(self.round_trips[step].total() for step in steps), sum(self.entries[step] for step in steps)
+        trips = sum(self.round_trips[step].total() - min(self.round_trips[step]["removexattr"], ACL_REMOVALS) for step in steps)
+        return trips, sum(self.entries[step] for step in steps)
 
 
 def shell(command, directory, source="", uid=0, groups=()):
@@ -199,7 +200,7 @@ def excesses(counts, root, step_max):
     return found
 
 
-def compare(site, name, condition, baseline, work, step_max=math.inf):
+def compare(site, name, condition, baseline, work, step_max):
     for attempt in range(ATTEMPTS):
         root = site.baseline(baseline, work, anew=attempt > 0)
         counts = site.measure(condition, work)
@@ -215,8 +216,7 @@ def compare(site, name, condition, baseline, work, step_max=math.inf):
 @pytest.mark.parametrize("name", CONDITIONS)
 def test_own_files(site, name):
     # Twice as many as root would be no bound if root waited for each file.
-    step_max = math.inf if name in BASELINES else FILES * ROUND_TRIPS_PER_FILE
-    compare(site, name, CONDITIONS[name], BASELINES.get(name, ROOT), OWN_FILES, step_max)
+    compare(site, name, CONDITIONS[name], ROOT, OWN_FILES, FILES * ROUND_TRIPS_PER_FILE)
 
 
 @pytest.mark.parametrize("name", ["hard_mount", "home", "default_acl", "snapshots"])

@@ -102,3 +102,12 @@ def test_a_squashed_mount_continues_a_cached_listing_at_the_leader(cluster):
             break
         listed += piece
     assert sorted(name for _, name in listed) == sorted({".", "..", *names})
+
+
+def test_a_members_write_keeps_set_group_id_that_was_set_just_before(cluster):
+    mount = cluster.mount("setgid")
+    (mount / "home").mkdir()
+    os.chown(mount / "home", 1000, 1000)
+    warm_up(cluster, "setgid", mount / "home")
+    script = "for n in $(seq 20); do echo a >$n; chmod 2664 $n; echo b >>$n; stat -c %a $n; done"
+    assert run("sh", "-ec", script, cwd=mount / "home", user=1000, group=1000, extra_groups=[]).stdout.split() == ["2664"] * 20
