@@ -715,20 +715,21 @@ async fn a_file_unlinked_during_an_open_is_intact_for_the_opener() {
 
     for number in 0..100 {
         let name = format!("f{number}");
-        let (made, file) =
-            client.create_open(&cred, new(dir, &name, v1::Kind::File), flags).await.expect("made");
+        let program = v1::Create { mode: 0o755, ..new(dir, &name, v1::Kind::File) };
+        let (made, file) = client.create_open(&cred, program, flags).await.expect("made");
         client.write(&file, 0, name.as_bytes(), &Privileges::Keep).await.expect("written");
         client.close(&file).await.expect("closed");
         client.release(file).await.expect("released");
 
         // When this is answered, the master has made it.
         client.getxattr(&cred, ino(&made.attr), b"user.none").await.expect_err("there is none");
+        // Every other open asks to execute the file too, which only the master decides.
+        let flags = OpenFlags { exec: number % 2 == 0, ..flags };
         let mut opening = std::pin::pin!(client.open(&cred, ino(&made.attr), flags));
         let begun = futures::poll!(opening.as_mut());
         client.unlink(&cred, dir, name.as_bytes()).await.expect("removed");
 
         let file = match begun {
-            // Its bytes were committed by now, so all that there is to know is known here.
             Poll::Ready(file) => file,
             Poll::Pending => {
                 asked += 1;

@@ -362,9 +362,14 @@ mod tests {
                     prop_assert!(!all || lacks != model.entries.contains_key(&key(number)));
                     for after in [0, key(number).0] {
                         let page = known.page(DIR, after, 3).filter(|(_, of)| *of == LeaseTerm::new(term));
-                        prop_assert!(is_known || page.is_none());
                         prop_assert!(!(is_known && all) || page.is_some());
-                        if let Some((page, _)) = page {
+                        if let Some((page, _)) = page.as_ref().filter(|_| !is_known) {
+                            // Without the key: all entries, in another order.
+                            let mut listed: Vec<_> = page.entries.iter().map(|entry| &entry.name).collect();
+                            listed.sort_by_key(|name| dir_cookie::of_name(&KEY, name));
+                            prop_assert!(after == 0 && page.end);
+                            prop_assert!(listed.into_iter().eq(model.entries.keys().map(|(_, name)| name)));
+                        } else if let Some((page, _)) = page {
                             let right = model.page(after, page.entries.len().max(1));
                             prop_assert_eq!(&page.entries, &right.entries);
                             prop_assert!(!page.end || right.end);
