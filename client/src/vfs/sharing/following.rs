@@ -6,7 +6,7 @@
 
 use crate::vfs::{ClientState, own_cred};
 use dfs_proto::v1::{self, ErrorCode, LeaseKind, answer::Body, hold};
-use dfs_proto::{FsResult, InodeNo};
+use dfs_proto::{FeatureLevel, FsResult, InodeNo};
 use futures::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,7 +43,7 @@ impl ClientState {
     /// A program needs an inode. If it is walking over files that other clients write, this takes their leases.
     pub(in crate::vfs) async fn visit(self: &Arc<Self>, ino: InodeNo) {
         let leases = self.session.leases();
-        if !self.is_unleased_file(ino) {
+        if !self.is_unleased_file(ino) || !self.may_speculate() {
             return;
         }
         let Some(predicted) = self.walks.visit(ino, self.files.is_open(ino), leases.now()) else { return };
@@ -72,8 +72,17 @@ impl ClientState {
 
     /// Records the entries of a directory whose attributes were fetched.
     pub(in crate::vfs) fn record_listed(&self, dir: InodeNo, inos: impl Iterator<Item = InodeNo>) {
+        if !self.may_speculate() {
+            return;
+        }
+
         let files: Vec<_> = inos.filter(|ino| self.is_unleased_file(*ino)).collect();
         self.walks.listed(dir, &files);
+    }
+
+    /// An earlier leader would recall the leases without asking their writers.
+    fn may_speculate(&self) -> bool {
+        self.session.level() >= FeatureLevel::V8
     }
 
     /// Whether an inode is a file whose lease was refused or recalled, and that no program here writes.
@@ -92,7 +101,7 @@ impl ClientState {
         let more = v1::Compound { is_speculative: true, layout, ..v1::Compound::default() };
         let response = self.session.get_with(&own_cred(), hold::Op::TakeLease(take), more).await;
 
-        let ticket = ticket.at(response.seen);
+        let ticket = self.accept(ticket, &response);
         match response.result {
             Ok(Body::Leased(v1::Leased { attr: Some(attr), .. })) => self.cache.put_attr(&ticket, &attr),
             Ok(Body::Layout(tail @ v1::Layout { attr: Some(attr), .. })) => {

@@ -94,6 +94,10 @@ fn may_write(link: &SessionLink, cred: &Cred, open: &v1::Open) -> bool {
 pub async fn writer_agrees(link: &SessionLink, ino: InodeNo) -> bool {
     let asked = {
         let mut tables = link.namespace.tables();
+        // It would lose the lease as soon as it got it, unasked.
+        if tables.leases.has_waiting_writer(ino) {
+            return false;
+        }
         if !tables.leases.is_hidden(link.session, ino) {
             return true;
         }

@@ -326,6 +326,15 @@ impl LeaseTable {
             .any(|other| other != session && others.insert(other) && others.len() > most)
     }
 
+    /// Whether a session is waiting for an inode's write lease.
+    #[must_use]
+    pub fn has_waiting_writer(&self, ino: InodeNo) -> bool {
+        let takes_write = |intent| intent == Intent::Take(Kind::Write);
+        self.nodes
+            .get(&ino)
+            .is_some_and(|node| node.claims.sessions(Stage::Waiting, takes_write).next().is_some())
+    }
+
     /// How many leases a session holds.
     #[must_use]
     pub fn count(&self, session: SessionId) -> usize {
