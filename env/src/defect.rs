@@ -70,11 +70,15 @@ pub enum Defect {
     AlertUnscoped,
     /// A change list omits the ranges that have become holes.
     HolesUnlisted,
+    /// A client removes and renames asynchronously without regard to the sticky bit.
+    StickyBitIgnored,
+    /// A client judges a directory by its mode alone before it changes an entry asynchronously.
+    AclIgnored,
 }
 
 impl Defect {
     /// All of them.
-    pub const ALL: [Self; 32] = [
+    pub const ALL: [Self; 34] = [
         Self::LateInvalidation,
         Self::NoGrace,
         Self::GrantedTwice,
@@ -107,6 +111,8 @@ impl Defect {
         Self::AllowanceIgnored,
         Self::AlertUnscoped,
         Self::HolesUnlisted,
+        Self::StickyBitIgnored,
+        Self::AclIgnored,
     ];
 }
 

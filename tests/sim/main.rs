@@ -31,6 +31,7 @@ mod mirrors;
 mod mishaps;
 mod outages;
 mod pages;
+mod permissions;
 mod power;
 mod random;
 mod resizes;
@@ -84,6 +85,8 @@ const MISHAP_SEEDS: Count = Count { full: 20, short: 2 };
 const MISHAP_FIRST_SEED: u64 = 4;
 const WRONG_CLOCK_SEEDS: Count = Count { full: 500, short: 4 };
 const TENANT_SEEDS: Count = Count { full: 500, short: 4 };
+/// Four seeds have every kind of identity.
+const PERMISSION_SEEDS: Count = Count { full: 200, short: 4 };
 const MIRROR_SEEDS: Count = Count { full: 200, short: 1 };
 const OUTAGE_SEEDS: Count = Count { full: 500, short: 8 };
 const PAUSED_LEADER_SEEDS: Count = Count { full: 100, short: 3 };
@@ -137,6 +140,8 @@ enum Scenario {
     ColdQueries,
     /// Asynchronous truncation and growth.
     Resizes,
+    /// Users make permitted and forbidden calls, synchronously and asynchronously.
+    Permissions,
     /// One server's clock is wrong by months.
     WrongClock,
     /// Confined and user identities with quotas and history share small daemons, under every fault.
@@ -154,7 +159,7 @@ enum Scenario {
 }
 
 impl Scenario {
-    const ALL: [Self; 28] = [
+    const ALL: [Self; 29] = [
         Self::World,
         Self::Late,
         Self::Shared,
@@ -176,6 +181,7 @@ impl Scenario {
         Self::Contention,
         Self::ColdQueries,
         Self::Resizes,
+        Self::Permissions,
         Self::WrongClock,
         Self::Tenants,
         Self::Year,
@@ -208,6 +214,7 @@ impl Scenario {
             Self::Contention => contention::run(seed),
             Self::ColdQueries => cold_queries::run(seed),
             Self::Resizes => resizes::run(seed),
+            Self::Permissions => permissions::run(seed),
             Self::WrongClock => wrong_clock::run(seed),
             Self::Tenants => tenants::run(seed),
             Self::Mirrors => mirrors::run(seed),
@@ -234,6 +241,7 @@ impl Scenario {
             Self::Contention => "competing_clients_take_turns",
             Self::ColdQueries => "a_cold_query_takes_one_round_trip_and_is_never_stale",
             Self::Resizes => "resizes_are_asynchronous_and_safe",
+            Self::Permissions => "a_client_acknowledges_nothing_that_the_leader_would_refuse",
             Self::WrongClock => "one_wrong_clock_expires_nothing",
             Self::Tenants => "tenants_are_contained_and_space_comes_back",
             Self::Mirrors => "a_mirror_completes_only_snapshots_of_its_source",
@@ -441,6 +449,11 @@ fn resizes_are_asynchronous_and_safe() {
 }
 
 #[test]
+fn a_client_acknowledges_nothing_that_the_leader_would_refuse() {
+    println!("{:?}", seeds::all(Scenario::Permissions, seeds::chosen(PERMISSION_SEEDS)));
+}
+
+#[test]
 fn the_mishaps_of_an_operator_lose_nothing() {
     let run = |scenario| seeds::all(scenario, seeds::chosen_from(MISHAP_FIRST_SEED, MISHAP_SEEDS));
     run(Scenario::EmptyMaster);
@@ -484,6 +497,8 @@ fn shows(defect: Defect) -> (Scenario, &'static str, u64) {
         Defect::AllowanceIgnored => (Scenario::Tenants, "I23:", 2),
         Defect::AlertUnscoped => (Scenario::Tenants, "I23:", 2),
         Defect::HolesUnlisted => (Scenario::Mirrors, "I24:", 1),
+        Defect::StickyBitIgnored => (Scenario::Permissions, "permissions:", 1),
+        Defect::AclIgnored => (Scenario::Permissions, "permissions:", 1),
         Defect::LeaderLeaseEndless => (Scenario::PausedLeaders, "I5:", 1),
         Defect::LeaderLeaseExtendsSessions => (Scenario::PausedLeaders, "I5:", 19),
         Defect::LostLockUnfenced => (Scenario::Outages, "I18:", 7),

@@ -7,6 +7,8 @@ mod links;
 mod programs;
 mod site;
 
+pub use site::{authenticated, create_identity};
+
 use crate::checkers::{Watch, i22, i23, whole};
 use crate::disk::SimDisk;
 use crate::env::{self, Clocks};

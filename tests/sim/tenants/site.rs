@@ -165,7 +165,7 @@ pub async fn prepare(fs: &FileSystem, seed: u64) -> Outcome<()> {
     Ok(())
 }
 
-async fn create_identity(env: &Env, admin: &Client, rule: IdentityRow) -> Outcome<Credential> {
+pub async fn create_identity(env: &Env, admin: &Client, rule: IdentityRow) -> Outcome<Credential> {
     let key = PrivateKey::generate()?;
     let public_key = key.public().to_vec().into();
     let request = v1::CreateIdentityRequest { identity: Some(rule), public_key, lifetime_ms: 0 };

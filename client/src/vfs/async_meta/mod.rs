@@ -35,6 +35,7 @@ use crate::async_meta::tracker;
 use crate::cache::ENTRIES_LEARNED_MAX;
 use crate::leases::LeaseTerm;
 use crate::session::{FailedOp, PendingOp, QueuePosition, Session};
+use dfs_env::defect::{self, Defect};
 use dfs_proto::InodeNo;
 use dfs_proto::limits::DIR_PAGE_MAX;
 use dfs_proto::posix::permissions::Permissions;
@@ -395,7 +396,10 @@ impl ClientState {
     /// A write-leased directory whose entries `cred` may certainly change, as far as its sticky bit allows.
     fn changeable_dir(&self, order: &mut Order<'_>, cred: &Cred, ino: InodeNo) -> OrWait<Permissions> {
         let dir = self.cache.with_acls(self.write_leased_attr(ino)?);
-        if !dir.lets_change_names(cred) {
+        let by_mode = || Permissions::from(Attr { has_acl: false, ..dir.attr }).lets_change_names(cred);
+        let is_allowed =
+            if defect::has(Defect::AclIgnored) { by_mode() } else { dir.lets_change_names(cred) };
+        if !is_allowed {
             return Err(if dir.lacks_acls() { WaitCause::NotCached } else { WaitCause::Permission });
         }
 

@@ -3,6 +3,7 @@
 use super::{Operand, OrWait, require};
 use crate::vfs::ClientState;
 use crate::vfs::ops::namespace::is_dir;
+use dfs_env::defect::{self, Defect};
 use dfs_proto::InodeNo;
 use dfs_proto::limits::LINK_MAX;
 use dfs_proto::posix::acl::Acls;
@@ -261,7 +262,7 @@ impl ClientState {
     fn check_sticky(&self, cred: &Cred, dir: &Attr, victim: Attr) -> OrWait<()> {
         let may_remove =
             dir.mode & STICKY == 0 || self.always(victim, |file| !dir.is_sticky_for(cred, &file.attr));
-        require(may_remove, WaitCause::Permission)
+        require(may_remove || defect::has(Defect::StickyBitIgnored), WaitCause::Permission)
     }
 
     /// Counts a file that is about to get a name in another directory. False: the master must check its
