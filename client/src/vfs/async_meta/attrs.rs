@@ -18,12 +18,15 @@ impl ClientState {
         let set = AttrSet::of(change, self.master.now())?;
 
         // A delegated open or a follower either precedes this or sees the new rights.
-        let order = set.changes_rights().then(|| self.async_meta.order());
+        let mut order = self.async_meta.order();
         let (known, _) = self.cache.attr(ino)?;
         let shown = self.overlaid(known);
         let set = set.if_certain(cred, &shown)?;
-        let is_unsafe =
-            order.as_ref().is_some_and(|order| self.endangers_requests(order, set, &known, &shown));
+
+        // The master checks no path for a commit.
+        self.check_reachable(&mut order, &known).ok()?;
+
+        let is_unsafe = set.changes_rights() && self.endangers_requests(&order, set, &known, &shown);
         // Whether a later write clears this bit depends on the writer's groups.
         let depends_on_writer = set.mode.is_some_and(|mode| mode & (SET_GID | GROUP_EXEC) == SET_GID);
         if is_unsafe || depends_on_writer || !self.may_give_away(&shown, change) {
