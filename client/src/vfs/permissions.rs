@@ -5,11 +5,11 @@ use super::{Client, ClientState, own_cred};
 use crate::cache::Ticket;
 use crate::session::Response;
 use bytes::Bytes;
-use dfs_proto::InodeNo;
 use dfs_proto::limits::DEPTH_MAX;
 use dfs_proto::posix::acl;
 use dfs_proto::posix::permissions::Permissions;
-use dfs_proto::v1::{self, Attr, Cred, Kind, WaitCause, answer, query};
+use dfs_proto::v1::{self, Attr, Cred, ErrorCode, Kind, WaitCause, answer, query};
+use dfs_proto::{FsError, InodeNo};
 use std::borrow::Cow;
 use std::time::Duration;
 
@@ -126,6 +126,26 @@ impl ClientState {
             dir = InodeNo(known.attr.parent);
         }
         Err(Unreached::Forbidden)
+    }
+
+    /// The master refuses a directory below one that a user identity may not search as if it were gone, which
+    /// a listing shows as empty. Names the real cause in that case.
+    pub(super) async fn explain_refusal(&self, mut dir: InodeNo, error: FsError) -> FsError {
+        let (Some(user), ErrorCode::ErrorStale) = (self.session.user(), error.code) else { return error };
+
+        for _ in 0..DEPTH_MAX {
+            let Some(known) = self.cache.last_attr(dir).filter(|_| dir != InodeNo::ROOT) else { break };
+            dir = InodeNo(known.parent);
+            if self.cache_permissions(dir).await
+                && self.cached_permissions(dir).is_some_and(|above| !above.lets_search(user))
+            {
+                return FsError::new(
+                    ErrorCode::ErrorAccess,
+                    "this identity may not search a directory above it",
+                );
+            }
+        }
+        error
     }
 
     /// Call it before a user identity's lease on a directory is returned: another client may then take away

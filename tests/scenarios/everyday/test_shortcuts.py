@@ -110,4 +110,39 @@ def test_a_members_write_keeps_set_group_id_that_was_set_just_before(cluster):
     os.chown(mount / "home", 1000, 1000)
     warm_up(cluster, "setgid", mount / "home")
     script = "for n in $(seq 20); do echo a >$n; chmod 2664 $n; echo b >>$n; stat -c %a $n; done"
-    assert run("sh", "-ec", script, cwd=mount / "home", user=1000, group=1000, extra_groups=[]).stdout.split() == ["2664"] * 20
+    assert as_user(script, mount / "home").stdout.split() == ["2664"] * 20
+
+
+def as_user(script, directory, uid=1000, **options):
+    return run("sh", "-ec", script, cwd=directory, user=uid, group=uid, extra_groups=[2000], **options)
+
+
+def test_a_user_identity_is_refused_a_listing_below_a_closed_directory(cluster):
+    admin = cluster.mount("admin-mount")
+    (admin / "closed").mkdir()
+    os.chown(admin / "closed", 1000, 1000)
+    cluster.dfs("sync", admin)
+    home = cluster.mount_with_identity("ann", "--user 1000:1000") / "closed"
+    listing = as_user("mkdir -p outer/inner; cd outer/inner; touch file; chmod 600 ..; ls -a", home, check=False)
+    assert listing.returncode != 0
+    assert "Permission denied" in listing.stderr
+
+
+@pytest.mark.parametrize(
+    ("name", "prepare", "work"),
+    [
+        ("touch", "true", "touch *"),
+        ("read", "cat *; chmod a+x *", "cat *"),
+    ],
+)
+def test_work_on_a_teams_files_waits_for_few_of_them(cluster, name, prepare, work):
+    files = 200
+    team = cluster.mount(name) / name
+    team.mkdir()
+    os.chown(team, 0, 2000)
+    team.chmod(0o2770)
+    as_user(f"umask 002; for n in $(seq {files}); do echo $n >$n; done; sync .; {prepare}; sync .", team, uid=1001)
+
+    before = waits(cluster, name, "permission") + waits(cluster, name, "open")
+    as_user(work, team)
+    assert waits(cluster, name, "permission") + waits(cluster, name, "open") - before < files / 3

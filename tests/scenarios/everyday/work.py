@@ -57,9 +57,10 @@ OTHERS_FILES = Work(
         "cp -al": "cp -al packages linked",
         "chmod -R": "chmod -R g+w,o-r shared",
         "overwrite": "for file in results/*/*; do echo new >$file; done",
+        "rsync -a, changed": 'rsync -aI "$SOURCE/" updated',
         "rm -r": "rm -r scratch",
     },
-    elsewhere='for tree in synced packages shared results scratch; do cp -a "$SOURCE" $tree; done',
+    elsewhere='for tree in synced packages shared results updated scratch; do cp -a "$SOURCE" $tree; done',
 )
 
 

@@ -12,13 +12,16 @@ use std::num::NonZeroUsize;
 /// Number of blocks tracked. It is small, so that random opens rarely hit a tracked block.
 const REMEMBERED: NonZeroUsize = NonZeroUsize::new(64).expect("not zero");
 
+/// A block is prefetched again after this many of its files had to be queried.
+const MISSES_MIN: u32 = 4;
+
 /// Which layouts of a block were queried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum BlockState {
     /// The layout of one file.
     One,
-    /// The layouts of all its files.
-    All,
+    /// The layouts of all its files, and since the first time so many single ones.
+    All(u32),
 }
 
 /// The blocks whose files were opened recently.
@@ -36,15 +39,18 @@ impl LayoutPrefetch {
         let mut blocks = self.0.lock();
         let block = ino.get() / INODES_BESIDE;
         let adjacent = [block.checked_sub(1), Some(block + 1)];
-        let all = |block: &u64| blocks.peek(block) == Some(&BlockState::All);
+        let all = |block: &u64| matches!(blocks.peek(block), Some(BlockState::All(_)));
         let reads_on = adjacent.iter().flatten().any(all);
 
         let (is_sequential, now) = match blocks.get(&block) {
-            // The block was prefetched, but that did not help: the file has changed since, or another client
-            // writes it.
-            Some(BlockState::All) => (false, BlockState::All),
-            Some(BlockState::One) => (true, BlockState::All),
-            None if reads_on => (true, BlockState::All),
+            // The prefetch did not help: the files have changed since, or another client writes them. Only
+            // in the first case does another help, so the intervals grow.
+            Some(BlockState::All(misses)) => {
+                let misses = misses.saturating_add(1);
+                (misses >= MISSES_MIN && misses.is_power_of_two(), BlockState::All(misses))
+            }
+            Some(BlockState::One) => (true, BlockState::All(0)),
+            None if reads_on => (true, BlockState::All(0)),
             None => (false, BlockState::One),
         };
         blocks.put(block, now);

@@ -5,6 +5,7 @@ use crate::data::AttrSet;
 use crate::vfs::ClientState;
 use dfs_proto::InodeNo;
 use dfs_proto::posix::credentials::{GROUP_EXEC, SET_GID};
+use dfs_proto::posix::permissions::WRITE;
 use dfs_proto::v1::{self, Attr, Cred, Kind, WaitCause, mutation};
 
 const OWNER_WRITES: u32 = 0o200;
@@ -78,7 +79,13 @@ impl ClientState {
         let attr = self.clean_leased_attr(InodeNo(change.ino))?;
         let now = self.time_after(&[&attr]);
         let set = AttrSet::of(change, now).ok_or(WaitCause::Operation)?;
-        let set = set.if_certain(cred, &attr).ok_or(WaitCause::Permission)?;
+        let touch = v1::SetAttr { ino: attr.ino, atime_now: true, mtime_now: true, ..v1::SetAttr::default() };
+        let (set, sent) = match set.if_certain(cred, &attr) {
+            Some(set) => (set, v1::SetAttr { ino: attr.ino, ..set.change() }),
+            // Whoever may write an inode may set both its times to the present.
+            None if *change == touch && self.cache.with_acls(attr).allows(cred, WRITE) => (set, touch),
+            None => return Err(WaitCause::Permission),
+        };
         self.check_reachable(order, &attr)?;
         require(self.may_give_away(&attr, change), WaitCause::Quota)?;
 
@@ -91,8 +98,7 @@ impl ClientState {
         require(!closes_path, WaitCause::Order)?;
 
         let made = v1::Behind { made: Some(now), ino: 0, replaced: 0, needs: 0 };
-        let change = v1::SetAttr { ino: attr.ino, ..set.change() };
-        self.submit_async(order, cred, mutation::Op::SetAttr(change), made, &attr, false)?;
+        self.submit_async(order, cred, mutation::Op::SetAttr(sent), made, &attr, false)?;
         if set.atime.is_some() {
             self.atimes.forget(InodeNo(attr.ino));
         }

@@ -210,9 +210,10 @@ impl ClientState {
         self.session.leases().prolong_reader_slice(dir);
         let response = self.session.ask(cred, query::Op::ReadDir(query)).await;
         let ticket = self.accept(ticket, &response);
-        let mut page = match response.result? {
-            answer::Body::DirPage(page) => page,
-            other => return Err(unexpected(&other)),
+        let mut page = match response.result {
+            Ok(answer::Body::DirPage(page)) => page,
+            Ok(other) => return Err(unexpected(&other)),
+            Err(error) => return Err(Box::pin(self.explain_refusal(dir, error)).await),
         };
         if !cache.put_late_page(&ticket, dir, origin, cookie, &page) {
             cache.put_page(&ticket, dir, cookie, &page);

@@ -234,16 +234,19 @@ impl Client {
         let Err(cause) = try_async() else { return Ok(()) };
 
         let _waiting = inner.session.waiting(cause);
-        if !exchange && inner.session.leases().may_write(parent) {
+        let mut has_leases = false;
+        for (dir, name) in [old, new] {
             // One recall for a page of files, instead of one for each rename.
-            Box::pin(inner.lease_name(cred, parent, name)).await;
+            if !exchange && inner.session.leases().may_write(dir) {
+                has_leases |= Box::pin(inner.lease_name(cred, dir, name)).await;
+            }
         }
 
         let mut flushed = inner.flush_named(cred, parent, name).await?;
         if exchange {
             flushed |= inner.flush_named(cred, new_parent, new_name).await?;
         }
-        if flushed && try_async().is_ok() {
+        if (flushed || has_leases) && try_async().is_ok() {
             return Ok(());
         }
         let renamed =
