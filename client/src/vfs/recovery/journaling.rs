@@ -133,11 +133,10 @@ impl ClientState {
             return Err(NotJournaled);
         }
 
-        data.recipient = self.data_owner(ino);
-        data.writer = self.session.writer_of(ino).unwrap_or_else(|| data.recipient.clone());
-
         let first_name = self.files.state(ino).and_then(|file| file.first_name());
         let name = self.cache.recent_name(ino, first_name);
+        data.recipient = self.data_owner(ino, name.as_ref().map(|(dir, _)| *dir));
+        data.writer = self.session.writer_of(ino).unwrap_or_else(|| data.recipient.clone());
         data.name = name.map(|(parent, name)| Name { parent: parent.get(), name });
 
         journal.add_data(*data, stamp).or(Err(NotJournaled))

@@ -325,7 +325,7 @@ impl ClientState {
         let length = usize::try_from(slice.length).ok()?;
         let open = hold::Op::Open(v1::Open { ino: file.ino, read: true, ..v1::Open::default() });
         let open = request::Op::Hold(v1::Hold { op: Some(open) });
-        self.session.ask_before_commit(&self.data_owner(ino), open, ino).await.result.ok()?;
+        self.session.ask_before_commit(&self.data_owner(ino, None), open, ino).await.result.ok()?;
 
         let read =
             tokio::time::timeout(COMPARE_WAIT, self.data.read_committed(file, slice.file_offset, length))

@@ -10,6 +10,7 @@ use crate::session::FailedOp;
 use crate::vfs::task_tracker::Background;
 use crate::vfs::{Client, ClientState, OpenFile, OpenFlags, Privileges, own_cred};
 use bytes::Bytes;
+use dfs_proto::limits::DEPTH_MAX;
 use dfs_proto::v1::{self, Attr, Cred, ErrorCode, Kind, mutation};
 use dfs_proto::{FsError, FsResult, InodeNo};
 use dfs_telemetry::Counter;
@@ -199,9 +200,15 @@ impl ClientState {
         });
     }
 
-    /// Whether a directory on an inode's known path may keep this user out.
-    fn may_be_hidden(&self, ino: InodeNo, uid: u32) -> bool {
-        let mut dirs = self.entries_to(ino).into_iter().filter_map(|(dir, _)| self.cache.last_attr(dir));
+    /// Whether a directory, or a known one above it, may keep this user out.
+    fn may_hide(&self, home: InodeNo, uid: u32) -> bool {
+        let above = |dir: &Attr| {
+            let is_top = [self.recovery.paths.root(), InodeNo::ROOT].contains(&InodeNo(dir.ino));
+            if is_top { None } else { self.cache.last_attr(InodeNo(dir.parent)) }
+        };
+
+        // Stale attributes can form a cycle.
+        let mut dirs = std::iter::successors(self.cache.last_attr(home), above).take(DEPTH_MAX as usize);
         dirs.any(|dir| dir.uid != uid && (dir.has_acl || dir.mode & 0o011 != 0o011))
     }
 
@@ -211,16 +218,20 @@ impl ClientState {
         let mut places = vec![self.recovery.paths.root()];
         places.extend(entries.iter().map(|(dir, _)| *dir));
         places.dedup();
-        Origin { path: self.path_of(ino), name, owner: self.data_owner(ino), places, cause: cause.clone() }
+        let owner = self.data_owner(ino, entries.last().map(|(dir, _)| *dir));
+        Origin { path: self.path_of(ino), name, owner, places, cause: cause.clone() }
     }
 
-    /// Who gets a file's saved data.
-    pub(super) fn data_owner(&self, ino: InodeNo) -> Cred {
+    /// Who gets a file's saved data. `home`: its directory, if the caller knows it.
+    pub(super) fn data_owner(&self, ino: InodeNo, home: Option<InodeNo>) -> Cred {
         let before_loss = self.recovery.baselines.lock().get(&ino).and_then(|baseline| baseline.attr);
         let file = before_loss.or_else(|| self.cache.last_attr(ino));
         let writer = self.session.writer_of(ino).map(|writer| self.taken_for(&writer));
         let has_root = self.taken_for(&own_cred()).is_root();
-        let is_hidden = || file.is_some_and(|file| self.may_be_hidden(ino, file.uid));
+        let is_hidden = || {
+            let home = home.or_else(|| self.cache.last_name(ino).map(|(dir, _)| dir));
+            file.zip(home).is_some_and(|(file, home)| self.may_hide(home, file.uid))
+        };
         let prefers_root = has_root && (writer.is_some() || is_hidden());
         let has_several_writers = self.session.has_several_writers(ino);
         self.taken_for(&recipient(file.as_ref(), writer, has_several_writers, prefers_root))
