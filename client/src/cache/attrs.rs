@@ -4,7 +4,7 @@ use super::{Cache, CachedAttr, Ticket};
 use crate::async_meta::ordered_queue::QueuePosition;
 use crate::leases::LeaseTerm;
 use dfs_proto::InodeNo;
-use dfs_proto::v1::{Attr, Timestamp, TouchItem};
+use dfs_proto::v1::{Attr, Kind, Timestamp, TouchItem};
 use std::pin::pin;
 use std::time::Duration;
 
@@ -54,6 +54,18 @@ impl Cache {
         self.busy_dirs.count_change(ino);
     }
 
+    /// Caches the result of a local change of an inode's mode, owner or times. A directory keeps its listing.
+    pub fn apply_local_setattr(&self, attr: &Attr) {
+        self.apply_local(attr);
+        self.keep_listing(attr);
+    }
+
+    fn keep_listing(&self, changed: &Attr) {
+        if changed.kind() == Kind::Dir {
+            self.entries().attrs_changed(InodeNo(changed.ino), changed.version);
+        }
+    }
+
     /// Applies a local change to the names or xattrs of an inode under this client's write lease. `before`:
     /// its earlier attributes. `after_bytes`: the change's position, if it waits for the inode's data to be
     /// committed, which [`Cache::names_follow`] reports. Returns the new attributes.
@@ -78,6 +90,9 @@ impl Cache {
         drop(shard);
         self.busy_dirs.count_change(ino);
         self.seen(&attr, term.or_else(|| self.leases.tenure(ino)));
+        if attr.version != before.version {
+            self.keep_listing(&attr);
+        }
         attr
     }
 

@@ -176,6 +176,13 @@ impl DirEntries {
         self.evict();
     }
 
+    /// This client has changed a directory's own attributes, but no entry. `version`: its new version.
+    pub fn attrs_changed(&mut self, dir: InodeNo, version: u64) {
+        if let Some(known) = self.dirs.peek_mut(&dir).filter(|known| known.version + 1 == version) {
+            known.version = version;
+        }
+    }
+
     /// Applies a removal or a link that the master has made for this client in a lease term.
     pub fn changed_in(
         &mut self,

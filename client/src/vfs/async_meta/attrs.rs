@@ -103,7 +103,7 @@ impl ClientState {
             self.atimes.forget(InodeNo(attr.ino));
         }
         result.changed(now);
-        self.cache.apply_local(&result);
+        self.cache.apply_local_setattr(&result);
         Ok(result)
     }
 
