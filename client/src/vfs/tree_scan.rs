@@ -1,7 +1,7 @@
 //! Tree scans: a program looks up or changes the entries of many directories one by one, as `rsync`, `cp -al`
 //! and `rm -r` do. The client then fetches attributes or write leases a page at a time. Once the program has
 //! scanned two sibling directories, it fetches the other siblings in parallel, because programs differ in
-//! their order.
+//! their order. From then on, a scan of attributes also fetches the subdirectories of each directory.
 //!
 //! A wrong guess recalls other clients' leases. So each guess is bounded, and a directory is fetched unasked at
 //! most once in [`REPEAT`].
@@ -11,7 +11,7 @@ use super::async_meta::Change;
 use crate::leases::LeaseTerm;
 use dfs_proto::InodeNo;
 use dfs_proto::limits::DIR_PAGE_MAX;
-use dfs_proto::v1::{Cred, Kind, LeaseKind};
+use dfs_proto::v1::{Cred, DirPage, Kind, LeaseKind};
 use lru::LruCache;
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -131,6 +131,10 @@ impl TreeScan {
         self.0.lock().recent(need, now).is_some()
     }
 
+    fn is_wide(&self, need: Need, now: Duration) -> bool {
+        self.0.lock().recent(need, now).is_some_and(|last| last.is_wide)
+    }
+
     /// Records that a directory is about to be fetched. False: it was not long ago, so other clients use it.
     pub fn begin(&self, need: Need, dir: InodeNo, now: Duration) -> bool {
         self.0.lock().begin(need, dir, now)
@@ -178,6 +182,7 @@ impl ClientState {
         let leases = self.session.leases();
         let Some((term, attr)) = leases.term(dir).zip(self.cache.last_attr(dir)) else { return };
         let Some(cookie) = self.tree_scan.0.lock().due_page(dir, term, attr.size) else { return };
+        let was_wide = self.tree_scan.is_wide(Need::Attributes, leases.now());
         if self.tree_scan.begin(Need::Attributes, dir, leases.now()) {
             self.fetch_siblings(cred, dir, Need::Attributes);
         }
@@ -188,6 +193,21 @@ impl ClientState {
         if let Some(lookups) = self.tree_scan.0.lock().lookups.get_mut(&dir) {
             lookups.cookie = page.entries.last().filter(|_| !page.end).map(|entry| entry.cookie);
         }
+
+        if was_wide || self.tree_scan.is_wide(Need::Attributes, leases.now()) {
+            self.fetch_children(cred, subdirectories_in(&page).take(AHEAD_MAX).collect());
+        }
+    }
+
+    /// Fetches directories in the background. A page lacks the attributes of those that another client has
+    /// written, so each lookup would wait for a recall.
+    fn fetch_children(self: &Arc<Self>, cred: &Cred, children: Vec<InodeNo>) {
+        let client = Arc::clone(self);
+        let cred = cred.clone();
+        tokio::spawn(async move {
+            let fetch = |child| client.fetch_ahead(&cred, child, Need::Attributes);
+            futures::future::join_all(children.into_iter().map(fetch)).await;
+        });
     }
 
     /// Records that a program scans a directory, and fetches the siblings in the background if they are likely
@@ -222,11 +242,7 @@ impl ClientState {
                 self.fetch_page(&self.lister(cred), dir, 0, DIR_PAGE_MAX, true).await.unwrap_or_default().0
             }
         };
-        page.entries
-            .iter()
-            .filter(|entry| entry.kind() == Kind::Dir)
-            .map(|entry| InodeNo(entry.ino))
-            .collect()
+        subdirectories_in(&page).collect()
     }
 
     async fn fetch_ahead(&self, cred: &Cred, dir: InodeNo, need: Need) {
@@ -250,6 +266,10 @@ impl ClientState {
         }
         self.tree_scan.0.lock().ahead.remove(&dir);
     }
+}
+
+fn subdirectories_in(page: &DirPage) -> impl Iterator<Item = InodeNo> {
+    page.entries.iter().filter(|entry| entry.kind() == Kind::Dir).map(|entry| InodeNo(entry.ino))
 }
 
 #[cfg(test)]
