@@ -9,6 +9,7 @@
 
 use super::state::MountState;
 use crate::procfs::{self, Rights};
+use dfs_proto::InodeNo;
 use dfs_proto::posix::attr::POLICY_PREFIX;
 use dfs_proto::posix::capabilities::{Capabilities, Capability};
 use dfs_proto::v1::Cred;
@@ -47,6 +48,14 @@ impl Caller {
     /// Where groups and capabilities do not count.
     pub fn without_groups(self) -> Cred {
         Cred { uid: self.uid, gid: self.gid, groups: Vec::new() }
+    }
+
+    /// The credentials of root or of an inode's owner, whose access to it does not depend on groups. They
+    /// spare a read of `/proc`, but lack capabilities and hold only for now: use them for an attempt that does
+    /// not wait, and [`Caller::cred`] if that fails.
+    pub fn as_owner_of(self, fs: &MountState, ino: InodeNo) -> Option<Cred> {
+        let owns = || fs.client.cached_attr(ino).is_some_and(|(attr, _)| attr.uid == self.uid);
+        (self.uid == 0 || (self.has_ids() && owns())).then(|| self.without_groups())
     }
 
     /// With the supplementary groups and capabilities as they are at this moment. Root's change nothing.

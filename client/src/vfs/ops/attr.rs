@@ -236,6 +236,16 @@ impl Client {
         self.change_attr(cred, change).await
     }
 
+    /// Does what [`Client::setattr`] does, if that needs no waiting and the inode has no buffered data. None:
+    /// call that method.
+    #[must_use]
+    pub fn setattr_at_once(&self, cred: &Cred, change: &v1::SetAttr) -> Option<Attr> {
+        if !self.inner.session.lets_change(InodeNo(change.ino)) {
+            return None;
+        }
+        self.inner.set_async(cred, change).ok().map(|attr| self.inner.overlaid(attr))
+    }
+
     /// As [`Client::setattr`], but the next close keeps no version for it.
     pub(super) async fn change_attr(&self, cred: &Cred, mut change: v1::SetAttr) -> FsResult<Attr> {
         let ino = InodeNo(change.ino);

@@ -63,6 +63,12 @@ impl MountState {
         file: Option<&File>,
         earlier: EarlierWrites,
     ) -> FsResult<Attr> {
+        if earlier.are_done()
+            && let Some(attr) = self.setattr_as_owner(caller, &change)
+        {
+            return Ok(attr);
+        }
+
         // Before any wait: the thread id of a killed caller can pass to another program.
         let cred = self.setattr_cred(caller, &change)?;
         let _locked = self.inodes.names.request_in(InodeNo(change.ino));
@@ -102,6 +108,19 @@ impl MountState {
         }
         self.cache.record_setattr(caller.thread, &attr);
         Ok(attr)
+    }
+
+    /// Sets the permission bits or times of an inode that is not open, if that needs no wait. None: nothing
+    /// was done.
+    fn setattr_as_owner(&self, caller: Caller, change: &v1::SetAttr) -> Option<Attr> {
+        let ino = InodeNo(change.ino);
+        let may_need_groups =
+            change.uid.or(change.gid).is_some() || change.mode.is_some_and(|mode| mode & PRIVILEGED != 0);
+        if may_need_groups || change.kill_priv || self.cache.open.get(ino).is_some() {
+            return None;
+        }
+
+        self.client.setattr_at_once(&caller.as_owner_of(self, ino)?, change)
     }
 
     async fn resize(&self, cred: &Cred, change: v1::SetAttr) -> FsResult<Attr> {

@@ -9,6 +9,7 @@ use crate::fuse::reply::{Responder, at_once};
 use crate::fuse::state::Dfs;
 use bytes::Bytes;
 use dfs_client::{Client, Journal};
+use dfs_proto::posix::credentials::SET_GID;
 use dfs_proto::v1::{self, Cred, ErrorCode};
 use dfs_proto::{FsResult, InodeNo};
 use fuser::{Errno, Owner, RenameFlags, ReplyEmpty, ReplyEntry, Request};
@@ -17,15 +18,15 @@ use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 
 impl Dfs {
-    /// Changes names in a directory if that needs no wait, not even for the caller's groups (root's are
-    /// irrelevant). None: nothing was done.
+    /// Changes names in a directory if that needs no wait, not even for the caller's groups.
+    /// None: nothing was done.
     fn change_at_once<T>(
         &self,
         request: &Request,
         dir: InodeNo,
         change: impl FnOnce(&Client, &Cred) -> Option<T>,
     ) -> Option<FsResult<T>> {
-        let cred = (request.uid() == Some(0)).then(|| Caller::of(request).without_groups())?;
+        let cred = Caller::of(request).as_owner_of(&self.0, dir)?;
         let _runtime = self.0.runtime.enter();
         let done = match std::panic::catch_unwind(AssertUnwindSafe(|| change(&self.0.client, &cred))) {
             Ok(done) => Ok(done?),
@@ -92,7 +93,8 @@ impl Dfs {
         reply: ReplyEntry,
     ) {
         let create_at_once = || {
-            let create = create.as_ref().ok()?;
+            // Whether a new inode keeps this bit depends on the caller's groups.
+            let create = create.as_ref().ok().filter(|create| create.mode & SET_GID == 0)?;
             let make = |client: &Client, cred: &Cred| client.create_at_once(cred, create);
             self.change_at_once(request, InodeNo(create.parent), make)
         };
