@@ -112,9 +112,9 @@ impl Scans {
     }
 
     /// The cookie of the page to fetch, if the lookups so far make that worthwhile.
-    fn due_page(&mut self, dir: InodeNo, term: LeaseTerm, entries: u64) -> Option<u64> {
+    fn due_page(&mut self, dir: InodeNo, term: LeaseTerm, entries: u64, lookups_min: u64) -> Option<u64> {
         let lookups = self.lookups.get_mut(&dir).filter(|lookups| lookups.term == term)?;
-        if lookups.count < LOOKUPS_MIN.max(entries.min(DIR_PAGE_MAX.into()) / ENTRIES_PER_LOOKUP) {
+        if lookups.count < lookups_min.max(entries.min(DIR_PAGE_MAX.into()) / ENTRIES_PER_LOOKUP) {
             return None;
         }
         lookups.count = 0;
@@ -181,8 +181,12 @@ impl ClientState {
 
         let leases = self.session.leases();
         let Some((term, attr)) = leases.term(dir).zip(self.cache.last_attr(dir)) else { return };
-        let Some(cookie) = self.tree_scan.0.lock().due_page(dir, term, attr.size) else { return };
         let was_wide = self.tree_scan.is_wide(Need::Attributes, leases.now());
+        let has_subdirectories = attr.nlink > 2;
+        let lookups_min = if was_wide && has_subdirectories { 1 } else { LOOKUPS_MIN };
+        let Some(cookie) = self.tree_scan.0.lock().due_page(dir, term, attr.size, lookups_min) else {
+            return;
+        };
         if self.tree_scan.begin(Need::Attributes, dir, leases.now()) {
             self.fetch_siblings(cred, dir, Need::Attributes);
         }
