@@ -1,8 +1,8 @@
 //! One synchronous call: what it waits for, its slot in the window, and its cancellation.
 
+use super::monitoring::waits::{self, Waiting};
 use super::shared::Shared;
 use super::state::SessionState;
-use super::waits::{self, Waiting};
 use super::{Response, Session, classify};
 use crate::async_meta::tracker::Barrier;
 use dfs_proto::v1::{self, Cred, hold, request};

@@ -27,7 +27,6 @@ mod requests;
 mod shared;
 mod state;
 mod takeover;
-mod waits;
 
 pub use crate::async_meta::ordered_queue::QueuePosition;
 use crate::async_meta::tracker::Barrier;

@@ -26,7 +26,6 @@ mod statahead;
 mod sync_mutation;
 mod takeover;
 mod task_tracker;
-mod tree_scan;
 
 pub use handle_errors::HandleErrors;
 pub use lease_recall::Kernel;
@@ -127,7 +126,7 @@ struct ClientState {
     /// Predicts the directories that a tree walk lists next.
     pub statahead: Statahead,
     /// Predicts the directories whose entries a program looks up or changes next.
-    pub tree_scan: tree_scan::TreeScan,
+    pub tree_scan: async_meta::tree_scan::TreeScan,
     /// The opens of closed files that the master still counts.
     pub lingering: Arc<ops::file::LingeringOpens>,
     /// Predicts the files that another client reads next.
@@ -368,7 +367,7 @@ impl ClientState {
             background: Background::default(),
             async_meta,
             statahead: Statahead::default(),
-            tree_scan: tree_scan::TreeScan::default(),
+            tree_scan: async_meta::tree_scan::TreeScan::default(),
             lingering: Arc::default(),
             handoffs: sharing::Handoffs::default(),
             walks: sharing::Walks::default(),

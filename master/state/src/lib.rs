@@ -63,9 +63,8 @@ pub use ops::mirrors;
 pub use ops::namespace::{adoption, storage_policy, trash};
 pub use ops::object_lock;
 pub use ops::restore::room;
-pub use permissions::acl::acls_of;
 pub use query::{
-    access_of_holder, check_open, layout, names_shown, prefetched_layouts, query, query_below,
+    access_of_holder, acls_of, check_open, layout, names_shown, prefetched_layouts, query, query_below,
     skip_later_names,
 };
 pub use read::*;

@@ -8,7 +8,7 @@ use super::kv::{Kv, Tx, at_one_moment};
 use super::ops::data::slices;
 use super::ops::mirrors;
 use super::ops::namespace::xattr;
-use super::permissions::{self, EXEC, READ};
+use super::permissions::{self, EXEC, READ, acl};
 use super::rows::{Inode, OpResult, answered, corrupt, decode, number, refused};
 use bytes::Bytes;
 use dfs_proto::limits::{
@@ -533,6 +533,26 @@ pub fn access_of_holder(
 
         let executes = may(reader, EXEC)?;
         Ok((executes || may(reader, READ)?, may(writer, permissions::WRITE)?))
+    })
+}
+
+/// An inode's ACLs, which anyone who can reach it may read. None: it is gone.
+///
+/// # Errors
+/// The store's.
+pub fn acls_of(kv: &dyn Kv, ino: InodeNo) -> io::Result<Option<v1::InodeAcls>> {
+    views::read(kv, |kv| {
+        let tx = Tx::new(kv);
+        let Some(Inode { attr, .. }) = tx.find_inode(ino)? else { return Ok(None) };
+
+        let access = if attr.has_acl { tx.xattr(ino, acl::ACCESS)? } else { None };
+        let default = if attr.has_default_acl { tx.xattr(ino, acl::DEFAULT)? } else { None };
+        Ok(Some(v1::InodeAcls {
+            ino: ino.get(),
+            version: attr.version,
+            access: access.unwrap_or_default().into(),
+            default: default.unwrap_or_default().into(),
+        }))
     })
 }
 

@@ -1,8 +1,8 @@
 //! Acquisition of the write leases that asynchronous operations need on existing directories and their
 //! entries.
 
+use super::tree_scan::Need;
 use crate::vfs::ClientState;
-use crate::vfs::tree_scan::Need;
 use dfs_proto::limits::DIR_PAGE_MAX;
 use dfs_proto::v1::{self, Cred, LeaseKind, answer, query};
 use dfs_proto::{FsResult, InodeNo};

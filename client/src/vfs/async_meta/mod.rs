@@ -22,6 +22,7 @@ mod attrs;
 mod idle;
 mod names;
 mod resize;
+pub(super) mod tree_scan;
 mod versions;
 
 pub(super) use acquire::Change;

@@ -1,7 +1,8 @@
 //! The leader's directives, and the reports that they ask for.
 
+pub mod waits;
+
 use super::Session;
-use super::waits::WaitCounts;
 use dfs_proto::monitor::REPORTED_FILES_MAX;
 use dfs_proto::v1::{self, Activity, Cred, Directives, FileActivity, WaitCause, hold};
 use dfs_proto::{InodeNo, limits};
@@ -9,6 +10,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::time::Instant;
+use waits::WaitCounts;
 
 #[derive(Default)]
 pub struct Monitoring {

@@ -6,9 +6,9 @@
 //! A wrong guess recalls other clients' leases. So each guess is bounded, and a directory is fetched unasked at
 //! most once in [`REPEAT`].
 
-use super::ClientState;
-use super::async_meta::Change;
+use super::Change;
 use crate::leases::LeaseTerm;
+use crate::vfs::ClientState;
 use dfs_proto::InodeNo;
 use dfs_proto::limits::DIR_PAGE_MAX;
 use dfs_proto::v1::{Cred, DirPage, Kind, LeaseKind};
@@ -35,7 +35,7 @@ const AHEAD_ENTRIES_MAX: u32 = 256;
 
 /// What a scan needs of each entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Need {
+pub(in crate::vfs) enum Need {
     Attributes,
     WriteLeases(Change),
 }
@@ -124,7 +124,7 @@ impl Scans {
 
 /// A leaf lock.
 #[derive(Default)]
-pub(super) struct TreeScan(Mutex<Scans>);
+pub(in crate::vfs) struct TreeScan(Mutex<Scans>);
 
 impl TreeScan {
     pub fn is_active(&self, need: Need, now: Duration) -> bool {
@@ -163,7 +163,7 @@ impl TreeScan {
 
 impl ClientState {
     /// Counts a lookup that has found an inode at the master.
-    pub(super) fn count_lookup(&self, dir: InodeNo) {
+    pub(in crate::vfs) fn count_lookup(&self, dir: InodeNo) {
         let Some(term) = self.session.leases().term(dir) else { return };
         let mut scans = self.tree_scan.0.lock();
         match scans.lookups.get_mut(&dir) {
@@ -174,7 +174,7 @@ impl ClientState {
 
     /// Fetches a page of a directory's entries for a lookup that the cache cannot answer, if more such
     /// lookups are likely.
-    pub(super) async fn fetch_for_scan(self: &Arc<Self>, cred: &Cred, dir: InodeNo) {
+    pub(in crate::vfs) async fn fetch_for_scan(self: &Arc<Self>, cred: &Cred, dir: InodeNo) {
         if self.tree_scan.await_fetch(dir).await {
             return;
         }
@@ -216,7 +216,7 @@ impl ClientState {
 
     /// Records that a program scans a directory, and fetches the siblings in the background if they are likely
     /// to follow.
-    pub(super) fn fetch_siblings(self: &Arc<Self>, cred: &Cred, dir: InodeNo, need: Need) {
+    pub(in crate::vfs) fn fetch_siblings(self: &Arc<Self>, cred: &Cred, dir: InodeNo, need: Need) {
         let Some(attr) = self.cache.last_attr(dir) else { return };
         let parent = InodeNo(attr.parent);
         let grandparent = self.cache.last_attr(parent).map(|above| InodeNo(above.parent));

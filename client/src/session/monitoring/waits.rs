@@ -1,6 +1,6 @@
 //! Counts the calls that wait for the leader, by cause, for the metrics and `dfs top`.
 
-use super::Session;
+use crate::session::Session;
 use dfs_proto::v1::{self, Activity, WaitCause, hold, mutation, request};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -55,7 +55,7 @@ impl Session {
 
 /// The cause that a request has by its kind. None: no program waits for it, or it can be asynchronous, and
 /// its caller knows why it is not.
-pub(super) fn cause_of(op: &request::Op) -> Option<WaitCause> {
+pub(in crate::session) fn cause_of(op: &request::Op) -> Option<WaitCause> {
     match op {
         request::Op::Query(_) => Some(WaitCause::NotCached),
         request::Op::Hold(hold) => match hold.op.as_ref()? {
