@@ -152,6 +152,28 @@ fn max_target_length(candidates: &[Candidate], replicas: u32) -> ByteLen {
     free.last().map_or(ByteLen(0), |free| ByteLen(free - free / 16))
 }
 
+/// Whether the disks have room for more re-encrypted data of a form, as replicas. `waiting`: the bytes that
+/// already wait to return to that form.
+#[must_use]
+pub fn has_room_to_expand(form: Form, waiting: ByteLen, chunk_size: ByteLen, daemons: &[Candidate]) -> bool {
+    /// The chunks that may wait for their form.
+    const WAITING_CHUNKS: u64 = 4;
+    /// A daemon has room if it is at most this full, in thousandths, or has space for this many chunks.
+    const FILL_MAX: u64 = 850;
+    const FREE_CHUNKS: u64 = 256;
+
+    let open = || daemons.iter().filter(|one| one.is_open());
+    let count = open().count() as u64;
+    let fills: u64 = open().map(Candidate::fill).sum();
+    let free: u64 = open().map(|one| one.free.get()).sum();
+    if fills <= FILL_MAX * count || free >= FREE_CHUNKS * chunk_size.get() * count {
+        return waiting.get() < WAITING_CHUNKS * chunk_size.get();
+    }
+
+    // Local data must go on: under an old key it is neither compacted nor uploaded.
+    waiting.get() == 0 && !form.tier_only
+}
+
 /// Selects the sources of one compaction: the first chunk that there is free space to copy, and others with
 /// the same replication factor and key that fit with it into `capacity` and into that space. `copied`: bytes
 /// that running compactions will take of the space. If no chunk fits beside those, all wait. If none fits at
@@ -358,6 +380,23 @@ mod tests {
         nodes[2].draining = true;
         assert_eq!(max_target_length(&nodes, 1), ByteLen(150));
         assert_eq!(max_target_length(&[], 3), ByteLen(0));
+    }
+
+    #[test]
+    fn tiered_data_is_re_encrypted_on_large_disks_that_are_mostly_full() {
+        let tiered = Form { tier: 1, tier_only: true, ..Form::default() };
+        let has_room = |form, waiting, free, total| {
+            let daemons =
+                [1, 2].map(|id| Candidate { free: ByteLen(free), total: ByteLen(total), ..node(id) });
+            has_room_to_expand(form, ByteLen(waiting), ByteLen(10), &daemons)
+        };
+
+        assert!(has_room(tiered, 39, 150, 1000) && !has_room(tiered, 40, 150, 1000));
+        assert!(!has_room(tiered, 0, 140, 1000));
+        assert!(has_room(tiered, 0, 2560, 100_000) && !has_room(tiered, 0, 2559, 100_000));
+
+        let local = Form { tier_only: false, ..tiered };
+        assert!(has_room(local, 0, 140, 1000) && !has_room(local, 1, 140, 1000));
     }
 
     fn node(node: u64) -> Candidate {

@@ -10,7 +10,6 @@
 use super::plan::{self, Recipe, Waiting};
 use crate::chunks::dead_bytes;
 use crate::chunks::manager::ChunkManager;
-use crate::chunks::placement::Candidate;
 use crate::chunks::reencrypt::Reencryptor;
 use crate::chunks::replicas;
 use crate::chunks::rewrite::{self, ChunkSpec, RewriteError, Rewrites, RewrittenChunk};
@@ -301,19 +300,9 @@ impl BackgroundJob for Compactor {
 /// Whether re-encryption may rewrite more data of this form as replicas. A tier can be much larger than the
 /// disks.
 fn may_expand(manager: &ChunkManager, form: v1::Form) -> bool {
-    /// The chunks that may wait for their form, while the disks are at most so full, in thousandths.
-    const WAITING_MAX: u64 = 4;
-    const FILL_MAX: u64 = 850;
-    let waiting = manager.conversions.queue().bytes_due_for(form);
-    let fills: Vec<u64> =
-        manager.nodes.candidates().iter().filter(|one| one.is_open()).map(Candidate::fill).collect();
-    let disks_have_room = fills.iter().sum::<u64>() <= FILL_MAX * fills.len() as u64;
-    let fits = if disks_have_room {
-        waiting < WAITING_MAX * manager.leader.chunk_size
-    } else {
-        // Local data must go on: under an old key it is neither compacted nor uploaded.
-        waiting == 0 && !form.tier_only
-    };
+    let waiting = ByteLen(manager.conversions.queue().bytes_due_for(form));
+    let chunk_size = ByteLen(manager.leader.chunk_size);
+    let fits = plan::has_room_to_expand(form, waiting, chunk_size, &manager.nodes.candidates());
     fits && (form.tier == 0 || manager.tiers.is_reachable(form.tier))
 }
 
