@@ -36,6 +36,12 @@ WITHOUT_VALUE |= {"Status.last_backup", "Status.upgrade_blockers.[]"}
 WITHOUT_VALUE |= {f"Usage.{key}" for key in ("uid", "user", "gid", "group")}
 WITHOUT_VALUE |= {"Difference.from", "Difference.ranges", "Difference.ranges.[]"}
 WITHOUT_VALUE |= {"ByteRange.offset", "ByteRange.length"}
+# Keys that 0.3.0 did not print. They are compared with the reference only.
+ADDED = {"Top.waits"}
+WITHOUT_VALUE |= {*ADDED, "Top.waits.[]"}
+WITHOUT_VALUE |= {f"ClientWaits.{key}" for key in ("cause", "client", "host", "identity", "session")}
+WITHOUT_VALUE |= {f"ClientWaits.{rate}_per_second" for rate in ("operations", "read_bytes", "written_bytes")}
+WITHOUT_VALUE |= {"ClientWaits.latency_micros"}
 # A missing settings file does not stop these.
 IGNORE_SETTINGS = ("local", "doctor", "cluster init", "cluster join", "completions", "sync")
 
@@ -114,6 +120,8 @@ def test_output_is_that_of_the_release(sandbox, tour):
             # A busy machine or a full disk may add a warning.
             if field == "Status.warnings.[]" and path not in recorded["shape"]:
                 del step["shape"][path]
+            if field in ADDED:
+                step["shape"] = {at: kind for at, kind in step["shape"].items() if not f"{at}.".startswith(f"{path}.")}
         assert step == recorded, step["line"]
 
 
