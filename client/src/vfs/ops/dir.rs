@@ -81,8 +81,7 @@ impl Client {
 
         // Read the edition before the page is validated, so that the page is of this edition or a later one.
         let edition = inner.cache.edition(ino);
-        // The kernel has checked the permission when the directory was opened, but it knows of no squashing.
-        let is_checked = !is_prepared && !inner.session.squashes_root();
+        let is_checked = !is_prepared && self.kernel_decides_listing(ino);
         let (page, edition) =
             match self.known_page(ino, cookie, max, plus).filter(|_| is_checked || may_list()) {
                 Some(page) => (page, edition),
@@ -108,18 +107,17 @@ impl Client {
         self.inner.session.user().is_some()
     }
 
-    /// The edition of a directory, if its cached listing is valid and the kernel's permission check suffices
-    /// (no root squashing).
+    /// The edition of a directory, if its cached listing is valid and the kernel's permission check suffices.
     #[must_use]
     pub fn edition(&self, dir: InodeNo) -> Option<Edition> {
-        self.inner.cache.edition(dir).filter(|_| !self.inner.session.squashes_root())
+        self.inner.cache.edition(dir).filter(|_| self.kernel_decides_listing(dir))
     }
 
     /// The first entries of a cached listing, without attributes, if still valid: what [`Client::read_dir`]
     /// would return, without waiting. The caller must have opened the directory, and so may list it.
     #[must_use]
     pub fn names_listed(&self, dir: InodeNo, max: u32) -> Option<(v1::DirPage, Option<Edition>)> {
-        if self.inner.session.squashes_root() {
+        if !self.kernel_decides_listing(dir) {
             return None;
         }
 
@@ -127,6 +125,14 @@ impl Client {
         let page = self.known_page(dir, 0, max, false)?;
         self.inner.directory_accessed(dir);
         Some((page, edition))
+    }
+
+    /// Whether all whom the kernel lets open a directory may list it. The kernel lets root in, which the
+    /// masters may squash, or take for the identity's user.
+    fn kernel_decides_listing(&self, dir: InodeNo) -> bool {
+        let inner = &self.inner;
+        let may_list = |user| inner.cache.last_attr(dir).is_some_and(|dir| inner.lets_list(user, dir));
+        !inner.session.squashes_root() && inner.session.user().is_none_or(may_list)
     }
 
     /// A cached page, if everything in it is still valid.

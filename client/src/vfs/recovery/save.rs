@@ -200,16 +200,15 @@ impl ClientState {
         });
     }
 
-    /// Whether a directory, or a known one above it, may keep this user out.
+    /// Whether a directory, or one above it, may keep this user out. An unknown one may.
     fn may_hide(&self, home: InodeNo, uid: u32) -> bool {
-        let above = |dir: &Attr| {
-            let is_top = [self.recovery.paths.root(), InodeNo::ROOT].contains(&InodeNo(dir.ino));
-            if is_top { None } else { self.cache.last_attr(InodeNo(dir.parent)) }
-        };
+        let is_top = |dir: &Attr| [self.recovery.paths.root(), InodeNo::ROOT].contains(&InodeNo(dir.ino));
+        let lets_in = |dir: &Attr| dir.uid == uid || (!dir.has_acl && dir.mode & 0o011 == 0o011);
+        let above = |dir: &Attr| self.cache.last_attr(InodeNo(dir.parent));
 
         // Stale attributes can form a cycle.
-        let mut dirs = std::iter::successors(self.cache.last_attr(home), above).take(DEPTH_MAX as usize);
-        dirs.any(|dir| dir.uid != uid && (dir.has_acl || dir.mode & 0o011 != 0o011))
+        let dirs = std::iter::successors(self.cache.last_attr(home), above).take(DEPTH_MAX as usize);
+        !dirs.take_while(lets_in).any(|dir| is_top(&dir))
     }
 
     fn origin_of(&self, ino: InodeNo, cause: &FsError) -> Origin {
