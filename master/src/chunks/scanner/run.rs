@@ -17,7 +17,7 @@ use crate::state;
 use dfs_proto::v1::ChunkState;
 use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::{ChunkId, SessionId};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -26,6 +26,9 @@ use tokio::sync::watch;
 const PAGE: usize = 512;
 const PAUSE: Duration = Duration::from_millis(20);
 const REST: Duration = Duration::from_secs(5);
+/// How long a full chunk is left to its client, which may still commit earlier records. A seal that the client
+/// has requested is lost if the leader changes.
+const FULL_GRACE: Duration = Duration::from_secs(60);
 /// After this many pages, about a second, a scan does what would otherwise wait for its end.
 const INTERIM_PAGES: u64 = 32;
 
@@ -49,6 +52,32 @@ struct Scan {
     examined: u64,
     summary: ScanSummary,
     empty_chunks: BTreeSet<ChunkId>,
+    full_chunks: FullChunks,
+}
+
+/// The open chunks that are full, and when a scan first found each so.
+#[derive(Default)]
+struct FullChunks {
+    last_scan: BTreeMap<ChunkId, Duration>,
+    this_scan: BTreeMap<ChunkId, Duration>,
+}
+
+impl FullChunks {
+    /// Returns whether the chunk has been open and full for too long.
+    fn note(&mut self, chunk: &ChunkState, now: Duration) -> bool {
+        if chunk.phase() != Phase::Open || chunk.committed < chunk.capacity {
+            return false;
+        }
+
+        let id = ChunkId(chunk.chunk);
+        let since = self.last_scan.get(&id).copied().unwrap_or(now);
+        self.this_scan.insert(id, since);
+        now >= since + FULL_GRACE
+    }
+
+    fn for_next_scan(self) -> Self {
+        Self { last_scan: self.this_scan, this_scan: BTreeMap::new() }
+    }
 }
 
 impl BackgroundJob for ChunkScanner {
@@ -69,7 +98,8 @@ impl BackgroundJob for ChunkScanner {
                 store_failed("reading the chunks", &error);
             }
 
-            let Scan { summary, empty_chunks, .. } = std::mem::take(&mut scan);
+            let Scan { summary, empty_chunks, full_chunks, .. } = std::mem::take(&mut scan);
+            scan.full_chunks = full_chunks.for_next_scan();
             *manager.scanner.summary() = summary;
             self.empty_chunks.send_replace(empty_chunks);
             manager.repairs.expire_backoffs(manager.now());
@@ -139,7 +169,8 @@ impl ChunkScanner {
             let is_open = chunk.phase() == Phase::Open;
             let has_old_quorum = scan.is_first && is_open && is_below_quorum(manager, chunk);
             let has_old_key = is_open && chunk.data_key < current_key;
-            if has_old_quorum || has_old_key || should_seal(manager, chunk, &candidates) {
+            let stays_full = scan.full_chunks.note(chunk, manager.now());
+            if has_old_quorum || has_old_key || stays_full || should_seal(manager, chunk, &candidates) {
                 manager.tasks.seal(id, false);
             }
             self.compactions.note(chunk, below_key, manager.now());
@@ -185,7 +216,7 @@ fn should_seal(manager: &ChunkManager, chunk: &ChunkState, candidates: &[Candida
     if chunk.phase() != Phase::Open {
         return false;
     }
-    if chunk.committed >= chunk.capacity || !manager.sessions.exists(SessionId(chunk.session)) {
+    if !manager.sessions.exists(SessionId(chunk.session)) {
         return true;
     }
 
@@ -197,6 +228,19 @@ fn should_seal(manager: &ChunkManager, chunk: &ChunkState, candidates: &[Candida
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_full_chunk_is_left_to_its_client_for_a_while() {
+        let full =
+            ChunkState { phase: Phase::Open.into(), committed: 9, capacity: 9, ..ChunkState::default() };
+        let mut chunks = FullChunks::default();
+        for (seconds, is_due) in [(100, false), (159, false), (160, true)] {
+            assert_eq!(chunks.note(&full, Duration::from_secs(seconds)), is_due);
+            chunks = chunks.for_next_scan();
+        }
+
+        assert!(!chunks.note(&ChunkState { committed: 8, ..full }, Duration::from_secs(999)));
+    }
 
     #[test]
     fn a_scan_reports_as_soon_as_it_needs_a_second_page() {
