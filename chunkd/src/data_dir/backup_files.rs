@@ -84,7 +84,7 @@ impl BackupFiles<'_> {
     /// Never overwrites, so a late or repeated request cannot damage a copy.
     pub fn append(&self, key: BackupKey, offset: u64, data: &[u8]) -> io::Result<()> {
         if offset == 0 && self.open(key, OpenMode::Read).is_err() {
-            let dir = self.dirs.place().map_err(io::Error::other)?;
+            let dir = self.dirs.place(u64::MAX).map_err(io::Error::other)?;
             self.create_folder(&dir.path)?;
             self.disk.open(&path_in(&dir.path, key, BACKUP), OpenMode::CreateNew)?;
             self.disk.sync_dir(&dir.path.join(FOLDER))?;

@@ -8,6 +8,8 @@
 //! ```
 //!
 //! Every forwarded request completes in bounded time: the other daemon responds, or the stream is abandoned.
+//! While answers are slow, streams get twice the time, because TCP can starve a flow on a full link. The
+//! client's chunk then usually waits for a sync, which doubles its time-out too.
 
 use dfs_env::Env;
 use dfs_proto::error::ErrorCode;
@@ -23,6 +25,10 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
+/// An answer that takes this long shows a congested link or disk.
+const SLOW_ANSWER: Duration = Duration::from_millis(250);
+const CONGESTED_FOR: Duration = Duration::from_secs(5);
+
 type Answer = FsResult<v1::AppendReply>;
 
 /// A request on its way to another daemon.
@@ -36,12 +42,31 @@ struct Call {
 pub struct Forwarder {
     env: Env,
     links: Arc<Mutex<HashMap<String, mpsc::Sender<Call>>>>,
+    congestion: Arc<Congestion>,
+}
+
+/// Until when the answers on any stream count as slow.
+#[derive(Default)]
+struct Congestion(Mutex<Option<Instant>>);
+
+impl Congestion {
+    fn answered(&self, took: Duration) {
+        if took >= SLOW_ANSWER {
+            *self.0.lock() = Some(Instant::now() + CONGESTED_FOR);
+        }
+    }
+
+    /// How long a stream may go without an answer.
+    fn patience(&self) -> Duration {
+        let is_congested = self.0.lock().is_some_and(|until| Instant::now() < until);
+        Duration::from_millis(FORWARD_PROGRESS_MS) * if is_congested { 2 } else { 1 }
+    }
 }
 
 impl Forwarder {
     #[must_use]
     pub fn new(env: Env) -> Self {
-        Self { env, links: Arc::default() }
+        Self { env, links: Arc::default(), congestion: Arc::default() }
     }
 
     /// Sends a request to another daemon, after all that were sent there before. Waits only while that
@@ -66,7 +91,8 @@ impl Forwarder {
 
     fn start(&self, address: &str) -> mpsc::Sender<Call> {
         let (calls, waiting) = mpsc::channel(APPEND_STREAM_REQUESTS);
-        let link = Link { env: self.env.clone(), address: address.to_owned(), calls: waiting };
+        let congestion = Arc::clone(&self.congestion);
+        let link = Link { env: self.env.clone(), address: address.to_owned(), calls: waiting, congestion };
         tokio::spawn(link.run());
         calls
     }
@@ -76,6 +102,7 @@ struct Link {
     env: Env,
     address: String,
     calls: mpsc::Receiver<Call>,
+    congestion: Arc<Congestion>,
 }
 
 /// Both directions of an established stream.
@@ -128,7 +155,7 @@ impl Link {
                 .map_err(|error| FsError::new(ErrorCode::ErrorUnavailable, error.to_string()))?;
             Ok(Streams { requests, answers })
         };
-        let bound = Duration::from_millis(FORWARD_PROGRESS_MS);
+        let bound = self.congestion.patience();
         tokio::time::timeout(bound, connecting)
             .await
             .unwrap_or_else(|_| Err(self.error(format_args!("no answer within {bound:?}"))))
@@ -138,11 +165,11 @@ impl Link {
     async fn stream(&mut self, mut streams: Streams, first: Call) -> Option<FsError> {
         let mut waiting = PendingForwards::default();
         let mut sending = std::pin::pin!(streams.requests.send(waiting.add(first)).fuse());
-        let bound = Duration::from_millis(FORWARD_PROGRESS_MS);
         let idle = Duration::from_millis(FORWARD_IDLE_MS);
         let mut progress = Instant::now();
 
         let error = loop {
+            let bound = self.congestion.patience();
             let deadline = progress + if waiting.is_empty() { idle } else { bound };
             tokio::select! {
                 sent = &mut sending => if let Err(error) = sent {
@@ -160,7 +187,7 @@ impl Link {
                 answer = streams.answers.try_next() => match answer {
                     Ok(Some(answer)) => {
                         progress = Instant::now();
-                        waiting.answered(answer);
+                        waiting.answered(answer, &self.congestion);
                     }
                     Ok(None) => break self.error("the peer ended the stream"),
                     Err(status) => break self.error(status.message()),
@@ -182,7 +209,7 @@ impl Link {
 #[derive(Default)]
 struct PendingForwards {
     last_id: u64,
-    by_id: HashMap<u64, oneshot::Sender<Answer>>,
+    by_id: HashMap<u64, (Instant, oneshot::Sender<Answer>)>,
 }
 
 impl PendingForwards {
@@ -196,21 +223,23 @@ impl PendingForwards {
 
     fn add(&mut self, call: Call) -> v1::AppendRequest {
         self.last_id += 1;
-        self.by_id.insert(self.last_id, call.answer);
+        self.by_id.insert(self.last_id, (Instant::now(), call.answer));
         v1::AppendRequest { id: self.last_id, ..call.request }
     }
 
-    fn answered(&mut self, answer: v1::AppendReply) {
-        let Some(waiting) = self.by_id.remove(&answer.id) else {
+    fn answered(&mut self, answer: v1::AppendReply, congestion: &Congestion) {
+        let Some((sent_at, waiting)) = self.by_id.remove(&answer.id) else {
             tracing::warn!(id = answer.id, "a response matches no request");
             return;
         };
+        congestion.answered(sent_at.elapsed());
+
         // Nobody waits when the daemon stops.
         drop(waiting.send(Ok(answer)));
     }
 
     fn fail(&mut self, error: &FsError) {
-        for (_, waiting) in self.by_id.drain() {
+        for (_, (_, waiting)) in self.by_id.drain() {
             drop(waiting.send(Err(error.clone())));
         }
     }

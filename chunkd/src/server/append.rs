@@ -240,7 +240,7 @@ impl Context {
     }
 
     /// The answer of this daemon's own disk: given up when the chunk made no progress for as long as
-    /// `patience_ms`.
+    /// `patience_ms`, or twice as long on a disk that is overloaded. Resent data would only add to its load.
     async fn append_here(
         &self,
         chunk: ChunkId,
@@ -248,6 +248,7 @@ impl Context {
     ) -> ReplicaResult {
         let mut append = pin!(append);
         let mut seen = self.store.progress(chunk);
+        let mut is_extended = false;
         let error = loop {
             match tokio::time::timeout(self.store.patience(), append.as_mut()).await {
                 Ok(Ok(held)) => {
@@ -258,9 +259,10 @@ impl Context {
             }
 
             let now = self.store.progress(chunk);
-            if now == seen {
+            if now == seen && (is_extended || !self.store.is_overloaded(chunk)) {
                 break self.store.no_progress(chunk);
             }
+            is_extended = now == seen;
             seen = now;
         };
         Err(Failed { error, node: self.node, address: self.address.clone() })

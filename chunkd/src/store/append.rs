@@ -305,8 +305,7 @@ impl Chunk {
         }
     }
 
-    /// Creates the file and its header in the directory with the most free space. A fence may use the
-    /// reserve.
+    /// Creates the file and its header in a directory with space. A fence may use the reserve.
     pub(super) fn create(
         &self,
         state: &mut ChunkState,
@@ -316,7 +315,7 @@ impl Chunk {
     ) -> FsResult<()> {
         let disk = &*self.shared.env.disk;
         loop {
-            let dir = self.shared.dirs.place()?;
+            let dir = self.shared.dirs.place(capacity.get())?;
             if let Some(bytes) = required_bytes {
                 self.shared.dirs.admit_for(self.id, &dir, bytes)?;
             }

@@ -6,12 +6,14 @@ use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::SYNCS_AT_ONCE;
 use dfs_proto::{ChunkId, FsError, FsResult, v1};
 use parking_lot::Mutex;
+use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 
 /// How long a disk may make no progress before the requests that wait for it fail (a setting). Shorter than
 /// the timeouts of clients and forwarding daemons, so that they learn which disk is at fault.
@@ -19,6 +21,10 @@ pub const PATIENCE_MS: u64 = 1_500;
 
 /// The most of its capacity that a daemon keeps for compaction, and the most by which a rescue exceeds it.
 const HEADROOM_MAX: u64 = 256 << 20;
+/// A disk is busy for this long after a file on it has grown.
+const BUSY_FOR: Duration = Duration::from_secs(1);
+/// A disk gets no new chunks while another has this many times its free space.
+const FREE_SPACE_RATIO: u64 = 8;
 /// Many more chunks than a leader builds at once.
 const HEADROOM_CHUNKS: usize = 256;
 
@@ -74,6 +80,9 @@ struct SpaceEstimate {
     free_bytes: u64,
     /// Why this directory is not used any more.
     failed: Option<String>,
+    busy_until: Option<Instant>,
+    /// The number of its latest chunk among the daemon's.
+    last_placement: u64,
 }
 
 /// All data directories of a daemon, with their capacity and reserve.
@@ -86,6 +95,8 @@ pub struct Dirs {
     reserve_bytes: u64,
     /// The latest chunks that may exceed the usual limit. A leaf lock.
     headroom_chunks: Mutex<VecDeque<ChunkId>>,
+    /// Counts the placed chunks. Held while one is placed.
+    placements: Mutex<u64>,
     /// How long a disk may make no progress before the requests that wait for it fail.
     pub patience: Duration,
 }
@@ -178,6 +189,9 @@ impl DataDir {
         self.used_bytes.fetch_sub(shrunk, Ordering::Relaxed);
         let mut estimate = self.estimate.lock();
         estimate.free_bytes = estimate.free_bytes.saturating_sub(grown).saturating_add(shrunk);
+        if grown > 0 && !self.is_unread() {
+            estimate.busy_until = Some(Instant::now() + BUSY_FOR);
+        }
     }
 
     fn used_bytes(&self) -> u64 {
@@ -199,7 +213,15 @@ impl Dirs {
     #[must_use]
     pub fn new(env: Env, all: Vec<Arc<DataDir>>, capacity_bytes: Option<u64>, reserve_bytes: u64) -> Self {
         let patience = Duration::from_millis(PATIENCE_MS);
-        Self { env, all, capacity_bytes, reserve_bytes, headroom_chunks: Mutex::default(), patience }
+        Self {
+            env,
+            all,
+            capacity_bytes,
+            reserve_bytes,
+            headroom_chunks: Mutex::default(),
+            placements: Mutex::default(),
+            patience,
+        }
     }
 
     /// With another patience.
@@ -245,18 +267,33 @@ impl Dirs {
         if known.is_empty() || unread.iter().any(moves) { Vec::new() } else { unread }
     }
 
-    /// The directory for a new chunk: the usable one with the most free space. A stalled disk is chosen only
-    /// if all are stalled.
+    /// The directory for a new file of at least `bytes`: the idle one with the most free space. Busy ones take
+    /// turns. A stalled or nearly full disk is chosen only if all are.
     ///
     /// # Errors
     /// ERROR_IO when every directory has failed.
-    pub fn place(&self) -> FsResult<Arc<DataDir>> {
-        self.all
-            .iter()
-            .filter(|dir| dir.failure().is_none() && !dir.is_unread())
-            .max_by_key(|dir| (dir.stalled_for() < self.patience, dir.estimate.lock().free_bytes))
-            .cloned()
-            .ok_or_else(|| FsError::new(ErrorCode::ErrorIo, "every data directory has failed"))
+    pub fn place(&self, bytes: u64) -> FsResult<Arc<DataDir>> {
+        let mut placements = self.placements.lock();
+        let now = Instant::now();
+        let usable = || self.all.iter().filter(|dir| dir.failure().is_none() && !dir.is_unread());
+        let room = |dir: &DataDir| dir.estimate.lock().free_bytes.saturating_sub(self.reserve_bytes);
+        let ample = usable().map(|dir| room(dir) / FREE_SPACE_RATIO).fold(bytes.max(1), u64::max);
+
+        let rank = |dir: &&Arc<DataDir>| {
+            let has_room = room(dir) >= ample;
+            let moves = dir.stalled_for() < self.patience;
+            let estimate = dir.estimate.lock();
+            let waits = has_room && estimate.busy_until.is_some_and(|until| now < until);
+            (moves, has_room, Reverse(waits.then_some(estimate.last_placement)), estimate.free_bytes)
+        };
+        let none = || FsError::new(ErrorCode::ErrorIo, "every data directory has failed");
+        let dir = usable().max_by_key(rank).ok_or_else(none)?;
+
+        *placements += 1;
+        let mut estimate = dir.estimate.lock();
+        estimate.last_placement = *placements;
+        estimate.busy_until = Some(now + BUSY_FOR);
+        Ok(Arc::clone(dir))
     }
 
     /// Whether `bytes` more may be written in a directory.
@@ -362,23 +399,39 @@ mod tests {
     fn dirs(capacity: Option<u64>) -> Dirs {
         let all = vec![DataDir::new("/a".into(), None), DataDir::new("/b".into(), None)];
         for (dir, free) in all.iter().zip([1000, 2000]) {
-            *dir.estimate.lock() = SpaceEstimate { total_bytes: 5000, free_bytes: free, failed: None };
+            *dir.estimate.lock() =
+                SpaceEstimate { total_bytes: 5000, free_bytes: free, ..SpaceEstimate::default() };
         }
         Dirs::new(Env::real(), all, capacity, 100)
     }
 
-    #[test]
-    fn new_chunks_go_to_the_healthy_directory_with_most_free_space() {
+    #[tokio::test(start_paused = true)]
+    async fn busy_disks_take_turns_unless_one_is_nearly_full() {
         let dirs = dirs(None);
-        assert_eq!(dirs.place().expect("free space").path, Path::new("/b"));
+        let place = |bytes| dirs.place(bytes).expect("free space").path.display().to_string();
+        assert_eq!([0; 4].map(place), ["/b", "/a", "/b", "/a"]);
+        assert_eq!([1000; 2].map(place), ["/b", "/b"]);
+
+        tokio::time::advance(BUSY_FOR).await;
+        assert_eq!(place(0), "/b");
+        dirs.all[0].account(800, 0);
+        assert_eq!([0; 2].map(place), ["/b", "/b"]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn new_chunks_go_to_the_healthy_idle_directory_with_most_free_space() {
+        let dirs = dirs(None);
+        assert_eq!(dirs.place(0).expect("free space").path, Path::new("/b"));
         dirs.all[1].account(1500, 0);
-        assert_eq!(dirs.place().expect("free space").path, Path::new("/a"));
+        tokio::time::advance(BUSY_FOR).await;
+        assert_eq!(dirs.place(0).expect("free space").path, Path::new("/a"));
         dirs.all[0].fail(&ErrorCode::ErrorNoSpace.into());
-        assert_eq!(dirs.place().expect("full is not broken").path, Path::new("/a"));
+        tokio::time::advance(BUSY_FOR).await;
+        assert_eq!(dirs.place(0).expect("full is not broken").path, Path::new("/a"));
         dirs.all[0].fail(&ErrorCode::ErrorIo.into());
-        assert_eq!(dirs.place().expect("free space").path, Path::new("/b"));
+        assert_eq!(dirs.place(0).expect("free space").path, Path::new("/b"));
         dirs.all[1].fail(&ErrorCode::ErrorIo.into());
-        assert!(dirs.place().is_err());
+        assert!(dirs.place(0).is_err());
         assert!(dirs.report().iter().all(|dir| dir.failed));
     }
 

@@ -5,6 +5,7 @@
 //! makes no progress.
 
 use parking_lot::Mutex;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -16,6 +17,10 @@ const CALLS_AT_ONCE: usize = 64;
 /// A disk without progress for this long counts as failed until it responds, and its chunks are
 /// re-replicated. Linux resets a disk after 30 s without a response, and retries.
 pub const HUNG: Duration = Duration::from_secs(60);
+
+/// A disk counts as overloaded for a while after a call that took this long. A longer call was a hang.
+const SLOW_CALL: Range<Duration> = Duration::from_millis(250)..Duration::from_secs(3);
+const OVERLOADED_FOR: Duration = Duration::from_secs(10);
 
 /// Tracks the progress of one kind of call on one disk.
 pub struct DiskWatchdog {
@@ -31,6 +36,7 @@ struct Calls {
     usage: Usage,
     /// Up to when `usage` is summed.
     summed: Option<Instant>,
+    overloaded_until: Option<Instant>,
 }
 
 /// The calls that have ended, and the time that all calls have taken, those in flight included.
@@ -50,7 +56,10 @@ impl Calls {
 }
 
 /// A disk call in flight.
-pub struct Call<'a>(&'a DiskWatchdog);
+pub struct Call<'a> {
+    disk: &'a DiskWatchdog,
+    began: Instant,
+}
 
 impl Default for DiskWatchdog {
     fn default() -> Self {
@@ -73,7 +82,7 @@ impl DiskWatchdog {
             calls.since = Some(now);
         }
         calls.under_way += 1;
-        Call(self)
+        Call { disk: self, began: now }
     }
 
     /// Records progress of a call that is still running.
@@ -93,6 +102,11 @@ impl DiskWatchdog {
         self.calls.lock().under_way == 0
     }
 
+    /// Whether calls have ended lately, but slowly.
+    pub fn is_overloaded(&self) -> bool {
+        self.calls.lock().overloaded_until.is_some_and(|until| Instant::now() < until)
+    }
+
     /// For how long nothing has ended although something is under way.
     pub fn stalled_for(&self) -> Duration {
         let calls = self.calls.lock();
@@ -103,8 +117,13 @@ impl DiskWatchdog {
 
 impl Drop for Call<'_> {
     fn drop(&mut self) {
-        let mut calls = self.0.calls.lock();
-        calls.since = Some(calls.sum_up());
+        let mut calls = self.disk.calls.lock();
+        let now = calls.sum_up();
+        if SLOW_CALL.contains(&(now - self.began)) {
+            calls.overloaded_until = Some(now + OVERLOADED_FOR);
+        }
+
+        calls.since = Some(now);
         calls.under_way -= 1;
         calls.usage.calls += 1;
     }
@@ -118,6 +137,20 @@ pub async fn slot(slots: &Arc<Semaphore>) -> Option<OwnedSemaphorePermit> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_calls_show_an_overload_and_a_hang_does_not() {
+        for (millis, is_overloaded) in [(10, false), (1000, true), (5000, false)] {
+            let disk = DiskWatchdog::default();
+            let call = disk.begin();
+            tokio::time::advance(Duration::from_millis(millis)).await;
+            drop(call);
+            assert_eq!(disk.is_overloaded(), is_overloaded, "{millis} ms");
+
+            tokio::time::advance(OVERLOADED_FOR).await;
+            assert!(!disk.is_overloaded());
+        }
+    }
 
     #[test]
     fn a_disk_is_stalled_only_while_calls_are_pending_without_progress() {

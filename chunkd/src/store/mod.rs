@@ -286,6 +286,12 @@ impl Store {
         async move { answer.await.unwrap_or_else(|_| Err(unanswered(id))) }
     }
 
+    /// Whether a chunk's disk works, but slowly.
+    #[must_use]
+    pub fn is_overloaded(&self, id: ChunkId) -> bool {
+        self.dir_of(id).is_some_and(|dir| dir.changes.is_overloaded())
+    }
+
     /// A chunk's progress counter, which advances unless its disk is stalled.
     #[must_use]
     pub fn progress(&self, id: ChunkId) -> u64 {

@@ -65,7 +65,7 @@ impl StoreContext {
         let may = |dir: &DataDir| dir.failure().is_none() && self.dirs.admit(dir, length).is_ok();
         let dir = match here.filter(|(dir, _)| may(dir)) {
             Some((dir, _)) => dir,
-            None => self.dirs.place()?,
+            None => self.dirs.place(length)?,
         };
         self.dirs.admit_for(id, &dir, length)?;
 
