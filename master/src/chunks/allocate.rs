@@ -6,6 +6,7 @@ use super::placement::{Candidate, NoPlace, min_free_space};
 use super::space::prospects;
 use super::space::rooms;
 use super::space::waiting::Failure;
+use super::striping::Stripes;
 use super::write_quorum;
 use crate::state;
 use dfs_env::defect::{self, Defect};
@@ -30,10 +31,13 @@ pub(crate) async fn place(
     let quorum = write_quorum::required(manager, own, replicas);
     let replicas = replicas as usize;
 
-    alloc.placements.clear();
+    let mut stripes = Stripes::beside(&std::mem::take(&mut alloc.placements));
     for _ in 0..alloc.count {
         let mut random = || manager.leader.master.env.random();
-        let places = manager.placement.place(&candidates, &[], replicas, capacity, &mut random);
+        let places = match &mut stripes {
+            Some(stripes) => stripes.place(&*manager.placement, &candidates, replicas, capacity, &mut random),
+            None => manager.placement.place(&candidates, &[], replicas, capacity, &mut random),
+        };
         let places = match (places, alloc.placements.first()) {
             // Chunks allocated ahead of need must neither make the cluster look full nor have fewer replicas
             // than the first.

@@ -29,6 +29,7 @@ pub(crate) mod scanner;
 pub mod seal;
 pub(crate) mod space;
 pub(crate) mod stripe;
+mod striping;
 pub(crate) mod task_queue;
 pub(crate) mod tiers;
 pub(crate) mod worker;

@@ -246,12 +246,12 @@ fn weighted(pool: &[usize], weight: impl Fn(usize) -> u64, random: u64) -> usize
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use proptest::prelude::*;
     use std::collections::BTreeSet;
 
-    fn candidate(node: u64, host: &str, free: u64, health: Health) -> Candidate {
+    pub fn candidate(node: u64, host: &str, free: u64, health: Health) -> Candidate {
         let domain = Domain { host: host.to_owned(), rack: String::new() };
         let free = ByteLen(free);
         let total = ByteLen(100 * GIB);
@@ -263,7 +263,7 @@ mod tests {
         Spread.place(nodes, &[], replicas, CHUNK, &mut numbers(seed))
     }
 
-    fn numbers(seed: u64) -> impl FnMut() -> u64 {
+    pub fn numbers(seed: u64) -> impl FnMut() -> u64 {
         let mut state = seed;
         move || {
             // SplitMix64 (Steele, Lea, Flood 2014).
@@ -275,8 +275,8 @@ mod tests {
         }
     }
 
-    const GIB: u64 = 1 << 30;
-    const CHUNK: ByteLen = ByteLen(64 << 20);
+    pub const GIB: u64 = 1 << 30;
+    pub const CHUNK: ByteLen = ByteLen(64 << 20);
 
     #[test]
     fn replicas_share_a_host_only_when_there_are_too_few_hosts() {

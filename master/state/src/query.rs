@@ -354,7 +354,7 @@ pub fn chunk_access(tx: &Tx<'_>, state: &ChunkState) -> io::Result<ChunkAccess> 
         let row = tx
             .find_node(node)?
             .ok_or_else(|| corrupt(&keys::node(node), "holds a replica, but is not there"))?;
-        replicas.push(v1::Replica { node: row.node, address: row.address, host: row.host });
+        replicas.push(v1::Replica { node: row.node, address: row.address, host: row.host, disks: 0 });
     }
 
     Ok(ChunkAccess {

@@ -4,6 +4,7 @@ pub mod backups;
 mod dead_bytes;
 mod form;
 pub mod locator;
+mod replica;
 mod space;
 mod tier;
 

@@ -2,6 +2,7 @@
 //! read.
 
 use super::bandwidth::Bandwidth;
+use super::readahead::BLOCK;
 use super::short_circuit::{Files, Locality, ShortCircuit};
 use super::tier_downloads::TierDownloads;
 use crate::data::streams::ReadLink;
@@ -20,6 +21,8 @@ use tokio::runtime::Handle;
 const LINKS: usize = 2;
 /// A chunk's favoured replica is read until it costs this many times as much as another.
 const AFFINITY: u128 = 16;
+/// Expected waits that differ by less than this count as equal, and leave the choice to the affinity.
+const WAIT_STEP: Duration = Duration::from_millis(50);
 /// Latency samples kept per daemon.
 const LATENCIES: usize = 64;
 /// A daemon that failed is asked last for this long.
@@ -45,6 +48,9 @@ pub(crate) struct Peer {
     next_link: AtomicUsize,
     /// Requests in flight.
     outstanding: AtomicUsize,
+    outstanding_bytes: AtomicU64,
+    /// The time that it takes for a block, in microseconds. 0: not measured yet.
+    block_micros: AtomicU64,
     latencies: Mutex<Latencies>,
     /// The daemon is tried last until this time, in milliseconds of the boot clock.
     penalty_ms: AtomicU64,
@@ -57,11 +63,37 @@ fn millis(time: Duration) -> u64 {
 }
 
 /// Counts a request as outstanding while it lives.
-struct Outstanding<'a>(&'a AtomicUsize);
+struct Outstanding<'a> {
+    peer: &'a Peer,
+    bytes: u64,
+    /// These bytes and those that the daemon sends first.
+    queued: u64,
+}
+
+impl<'a> Outstanding<'a> {
+    fn begin(peer: &'a Peer, bytes: u64) -> Self {
+        peer.outstanding.fetch_add(1, Ordering::Relaxed);
+        Self { peer, bytes, queued: peer.outstanding_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes }
+    }
+
+    /// Updates the daemon's time for a block, and returns it. None: a short read shows only latency.
+    fn record_reply(&self, took: Duration) -> Option<u64> {
+        if self.bytes < BLOCK / 4 {
+            return None;
+        }
+
+        let shown = u64::try_from(took.as_micros() * u128::from(BLOCK) / u128::from(self.queued)).ok()?;
+        let before = self.peer.block_micros.load(Ordering::Relaxed);
+        let mean = if before == 0 { shown } else { (3 * before + shown) / 4 };
+        self.peer.block_micros.store(mean, Ordering::Relaxed);
+        Some(mean)
+    }
+}
 
 impl Drop for Outstanding<'_> {
     fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
+        self.peer.outstanding.fetch_sub(1, Ordering::Relaxed);
+        self.peer.outstanding_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
@@ -79,6 +111,8 @@ impl Peer {
             links: std::array::from_fn(|_| Mutex::new(None)),
             next_link: AtomicUsize::new(0),
             outstanding: AtomicUsize::new(0),
+            outstanding_bytes: AtomicU64::new(0),
+            block_micros: AtomicU64::new(0),
             latencies: Mutex::new(initial),
             penalty_ms: AtomicU64::new(0),
             files: Mutex::new(Locality::Unknown),
@@ -126,6 +160,13 @@ impl Peer {
         self.files.lock().clone()
     }
 
+    /// When a further block would arrive. `usual_micros`: the time for a block, if this daemon has sent none.
+    fn expected_wait(&self, usual_micros: u64) -> Duration {
+        let measured = Some(self.block_micros.load(Ordering::Relaxed)).filter(|micros| *micros > 0);
+        let bytes = self.outstanding_bytes.load(Ordering::Relaxed) + BLOCK;
+        Duration::from_micros(measured.unwrap_or(usual_micros).saturating_mul(bytes) / BLOCK)
+    }
+
     /// The estimated cost of a read: the queue length times the median latency.
     fn cost(&self) -> u128 {
         let p50 = self.latencies.lock().p50;
@@ -156,6 +197,8 @@ pub(crate) struct Peers {
     host: Mutex<String>,
     /// The bandwidth of this client's link, which all daemons share.
     pub(crate) bandwidth: Bandwidth,
+    /// The time for a block of the daemon that has answered last.
+    usual_block_micros: AtomicU64,
     pub(crate) tier_downloads: TierDownloads,
 }
 
@@ -172,6 +215,7 @@ impl Peers {
             short_circuit,
             host: Mutex::new(String::new()),
             bandwidth: Bandwidth::default(),
+            usual_block_micros: AtomicU64::new(0),
             tier_downloads: TierDownloads::default(),
         }
     }
@@ -201,7 +245,9 @@ impl Peers {
             .and_then(|at| replicas.get(usize::try_from(at).ok()?));
         let weight =
             |peer: &Peer| if home.is_some_and(|home| home.address == peer.address) { 1 } else { AFFINITY };
-        rated.sort_by_cached_key(|(rating, peer)| (*rating, peer.cost() * weight(peer)));
+        let usual_micros = self.usual_block_micros.load(Ordering::Relaxed);
+        let wait = |peer: &Peer| peer.expected_wait(usual_micros).as_micros() / WAIT_STEP.as_micros();
+        rated.sort_by_cached_key(|(rating, peer)| (*rating, wait(peer), peer.cost() * weight(peer)));
         rated.into_iter().map(|(_, peer)| peer).collect()
     }
 
@@ -256,8 +302,7 @@ impl Peers {
     /// Sends a read to one daemon.
     pub(crate) async fn send_read(&self, peer: &Peer, request: ReadRequest) -> FsResult<ReadReply> {
         let began = self.env.clock.boot();
-        peer.outstanding.fetch_add(1, Ordering::Relaxed);
-        let _counted = Outstanding(&peer.outstanding);
+        let outstanding = Outstanding::begin(peer, request.length.into());
         let in_flight = self.bandwidth.begin_request(u64::from(request.length));
         let link = peer.link(&self.env, &self.handle);
         let files = self.short_circuit.is_some() && matches!(peer.files(), Locality::Unknown);
@@ -270,6 +315,9 @@ impl Peers {
         let took = self.env.clock.boot().saturating_sub(began);
         in_flight.record_reply(reply.data.len(), took);
         peer.record_latency(took);
+        if let Some(micros) = outstanding.record_reply(took) {
+            self.usual_block_micros.store(micros, Ordering::Relaxed);
+        }
         Ok(reply)
     }
 

@@ -206,6 +206,7 @@ impl Cluster {
                 node: daemon.node(),
                 address: daemon.address().to_owned(),
                 host: format!("h{at}"),
+                disks: 1,
             });
             running.push(Some(daemon));
         }

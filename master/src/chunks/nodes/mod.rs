@@ -366,6 +366,9 @@ impl Nodes {
         let Some(node) = table.nodes.get(&NodeId(replica.node)) else { return Health::Dead };
         replica.address.clone_from(&node.row.address);
         replica.host.clone_from(&node.row.host);
+
+        let dirs = node.heartbeat.iter().flat_map(|heartbeat| &heartbeat.dirs);
+        replica.disks = dirs.map(|dir| u32::from(!dir.failed)).sum();
         node.health(now)
     }
 

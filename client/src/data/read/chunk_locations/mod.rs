@@ -11,7 +11,9 @@ use dfs_proto::v1::{ChunkAccess, Cred, GetChunks, query};
 use dfs_proto::{ChunkId, FsError, FsResult, InodeNo};
 use parking_lot::{Mutex, MutexGuard};
 use range_tokens::RangeTokens;
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// A use of a chunk: a slice of an inode at a file offset. A session that has the inode open for reading may
@@ -39,12 +41,16 @@ pub(crate) struct ChunkLocations {
     known: Mutex<Known>,
     /// For the chunks whose entry has no token. Locked after `known`.
     ranges: Mutex<RangeTokens>,
+    /// The disks of each daemon seen so far. Locked after `known`.
+    disks: Mutex<BTreeMap<u64, u64>>,
+    disk_count: AtomicU64,
 }
 
 impl ChunkLocations {
     pub(crate) fn new(env: Env, master: Arc<dyn Master>) -> Self {
         let most = std::num::NonZeroUsize::MIN.saturating_add(CHUNKS - 1);
-        Self { env, master, known: Mutex::new(lru::LruCache::new(most)), ranges: Mutex::default() }
+        let known = Mutex::new(lru::LruCache::new(most));
+        Self { env, master, known, ranges: Mutex::default(), disks: Mutex::default(), disk_count: 0.into() }
     }
 
     fn lock(&self) -> MutexGuard<'_, Known> {
@@ -65,8 +71,22 @@ impl ChunkLocations {
             if !access.ranges.is_empty() {
                 self.ranges().learn(chunk, &std::mem::take(&mut access.ranges), now);
             }
+            self.count_disks(&access);
             known.put(chunk, (Arc::new(access), now));
         }
+    }
+
+    fn count_disks(&self, access: &ChunkAccess) {
+        let mut disks = self.disks.lock();
+        for replica in &access.replicas {
+            let before = disks.insert(replica.node, replica.disk_count()).unwrap_or(0);
+            self.disk_count.store(self.disk_count() + replica.disk_count() - before, Ordering::Relaxed);
+        }
+    }
+
+    /// The disks of all daemons that this client has had locations on.
+    pub(crate) fn disk_count(&self) -> u64 {
+        self.disk_count.load(Ordering::Relaxed)
     }
 
     pub(crate) fn forget(&self, chunk: ChunkId) {
