@@ -3,6 +3,7 @@
 use super::PoolPolicy;
 use super::backpressure::Full;
 use super::fan_out::{FAN_OUT_BYTES, FanOut, ReplicaProgress};
+use super::pacing::Pace;
 use dfs_proto::encryption::{RECORD_PLAINTEXT, plain_len, stored_len};
 use dfs_proto::limits::TOKEN_TTL_MS;
 use dfs_proto::v1::{AppendReply, ChunkAccess, Replica};
@@ -17,12 +18,10 @@ pub const WINDOW_BYTES: u64 = 8 << 20;
 pub const WINDOW_RECORDS: usize = 1024;
 /// Records of all chunks together that may be sent and not acknowledged.
 pub const WINDOW_ALL: usize = 4096;
-/// Chunks that a pool appends to at the same time.
-pub const OPEN_MAX: usize = 3;
-/// How many open chunks one file may fill, so that other files find one that is not busy.
-pub const STRIPES: usize = 2;
+/// Chunks that a pool may append to at the same time, however few stripes it has.
+pub const OPEN_MIN: usize = 3;
 /// Another chunk is opened when all have this many bytes in flight.
-pub const CONGESTED_BYTES: u64 = 4 << 20;
+const CONGESTED_BYTES: u64 = 4 << 20;
 /// Limit on unsettled chunks. It bounds the bookkeeping when chunks are tiny.
 pub const CHUNKS_MAX: usize = 8192;
 /// Limit on seal requests in flight.
@@ -60,11 +59,12 @@ pub struct OpenChunk {
     pub burst: Option<FanOut>,
     /// The id of the first request that was sent in the current mode.
     pub since: u64,
+    pub pace: Pace,
 }
 
 impl OpenChunk {
     #[must_use]
-    pub fn new(spare: Spare, policy: PoolPolicy, now: Duration) -> Self {
+    pub fn new(spare: Spare, policy: PoolPolicy, pace: Pace, now: Duration) -> Self {
         Self {
             access: spare.access,
             policy,
@@ -80,6 +80,7 @@ impl OpenChunk {
             progress_at: now,
             burst: None,
             since: 0,
+            pace,
         }
     }
 
@@ -103,13 +104,6 @@ impl OpenChunk {
             // The first replica replies for the whole chain.
             None => replicas.first().into_iter().collect(),
         }
-    }
-
-    /// Whether the two chunks have no daemon in common.
-    #[must_use]
-    pub fn is_apart(&self, other: &ChunkAccess) -> bool {
-        let replicas = &self.access.replicas;
-        replicas.iter().all(|one| other.replicas.iter().all(|another| one.node != another.node))
     }
 
     /// The file bytes that still fit.
@@ -138,11 +132,40 @@ impl OpenChunk {
         self.end - self.acked
     }
 
+    #[must_use]
+    pub fn unsynced(&self) -> u64 {
+        self.end - self.synced
+    }
+
+    /// Whether a record must wait for a sync that is on its way. Short ones never do.
+    fn exceeds_budget(&self, len: usize) -> bool {
+        let awaits_sync = self.want_sync.max(self.sync_sent) > self.synced;
+        len > KEEP_WHOLE && self.unsynced() >= self.pace.budget && awaits_sync
+    }
+
+    /// Whether the writer is ahead of the replicas' links or disks.
+    #[must_use]
+    pub fn is_saturated(&self, len: usize) -> bool {
+        self.in_flight() >= WINDOW_BYTES || self.exceeds_budget(len)
+    }
+
+    /// Whether another file's record would queue behind much data.
+    #[must_use]
+    pub fn is_congested(&self, len: usize) -> bool {
+        self.in_flight() > CONGESTED_BYTES || self.exceeds_budget(len)
+    }
+
+    /// Whether it would take a long stripe.
+    #[must_use]
+    pub fn is_nearly_idle(&self) -> bool {
+        self.in_flight() < CONGESTED_BYTES / 2 && self.unsynced() <= self.pace.budget / 2
+    }
+
     /// Whether a record of this many bytes may be sent now.
     #[must_use]
     pub fn has_window(&self, len: usize) -> bool {
         let burst = self.burst.as_ref().filter(|_| self.is_waiting());
-        self.in_flight() < WINDOW_BYTES
+        !self.is_saturated(len)
             && self.unacked.len() < WINDOW_RECORDS
             && burst.is_none_or(|burst| burst.reaches(self.end + len as u64))
     }
@@ -219,6 +242,10 @@ pub fn is_old(since: Duration, now: Duration) -> bool {
 #[derive(Debug, Default)]
 pub struct Pool {
     pub open: Vec<ChunkId>,
+    /// How many of the open chunks, the first ones, one file may fill.
+    pub stripes: usize,
+    /// The budget of the chunk whose speed was measured last.
+    pub last_budget: Option<u64>,
     pub spares: VecDeque<Spare>,
     /// An allocation is in flight.
     pub allocating: bool,
@@ -243,10 +270,18 @@ pub struct Pool {
 }
 
 impl Pool {
-    /// How many chunks to request: enough for the queue, plus one spare.
+    /// Takes a chunk out of the open ones. A backlog is needed to replace its stripe.
+    pub fn close(&mut self, id: ChunkId) {
+        let Some(at) = self.open.iter().position(|open| *open == id) else { return };
+        self.open.remove(at);
+        self.stripes -= usize::from(at < self.stripes);
+    }
+
+    /// How many chunks to request: enough for the queue and the stripes, plus one spare.
     #[must_use]
     pub fn wanted(&self, policy: PoolPolicy, most: u32) -> u32 {
-        let needed = self.queued.div_ceil(policy.chunk_size.max(1)) + 1;
+        let unopened = self.stripes.saturating_sub(self.open.len()) as u64;
+        let needed = self.queued.div_ceil(policy.chunk_size.max(1)).max(unopened) + 1;
         u32::try_from(needed).unwrap_or(u32::MAX).clamp(2, most)
     }
 

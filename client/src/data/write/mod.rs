@@ -35,6 +35,7 @@ pub mod extents;
 mod fan_out;
 pub mod inode;
 pub(crate) mod outage;
+mod pacing;
 mod pack;
 mod running_clock;
 pub(crate) mod snapshot;
@@ -120,8 +121,9 @@ pub enum Action {
         last_for: Vec<QueuePosition>,
         made: Vec<v1::CommitSlice>,
     },
-    /// Ask the master for chunks; answer with [`core::Core::allocated`].
-    Alloc { policy: PoolPolicy, count: u32 },
+    /// Ask the master for chunks; answer with [`core::Core::allocated`]. `beside`: the daemons of the chunks
+    /// that will be written at the same time.
+    Alloc { policy: PoolPolicy, count: u32, beside: Vec<v1::Placement> },
     /// Request that the master seal a chunk; answer with [`core::Core::sealed`].
     Seal { chunk: ChunkId, failed: bool, suspects: Vec<NodeId> },
     /// Wake a waiter: its data is committed, or lost.

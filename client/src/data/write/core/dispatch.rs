@@ -2,12 +2,13 @@
 //! half of [`Core`].
 
 use super::Core;
+use super::striping::NextRecord;
 use crate::data::encrypt::{Encryption, stored_length};
 use crate::data::write::chunk_pool::{
-    CHUNKS_MAX, CONGESTED_BYTES, KEEP_WHOLE, OPEN_MAX, OpenChunk, SEALS_MAX, STRIPES, Spare, WINDOW_ALL,
-    WINDOW_BYTES, is_old,
+    CHUNKS_MAX, KEEP_WHOLE, OPEN_MIN, OpenChunk, SEALS_MAX, Spare, WINDOW_ALL, WINDOW_BYTES, is_old,
 };
 use crate::data::write::inode::Record;
+use crate::data::write::pacing::Pace;
 use crate::data::write::{Action, PoolPolicy};
 use dfs_env::defect::{self, Defect};
 use dfs_proto::error::ErrorCode;
@@ -69,19 +70,20 @@ impl Core {
         let Some(front) = inode.queued.front() else { return false };
         let policy = inode.policy;
         let len = front.bytes.len();
-        let last = inode.chunk;
         let tight = self.pools.get(&policy).and_then(|pool| pool.tight);
 
         // Exempt from backpressure: commits of earlier data may wait for a name change that waits for this
         // data.
         let backlog_max = tight.filter(|_| !inode.is_followed());
-        let Some(id) = self.pick(policy, last, len, backlog_max, now) else { return false };
+        let next = NextRecord { policy, len, last: inode.chunk, written_at: front.since, backlog_max };
+        let Some(id) = self.pick(next, now) else { return false };
 
         let request_id = self.take_id();
         let (Some(inode), Some(chunk)) = (self.inodes.get_mut(&ino), self.chunks.get_mut(&id)) else {
             return false;
         };
-        let Some(run) = inode.take_queued(chunk.record_limit()) else { return false };
+        let paced = if next.is_backlog(now) { chunk.pace.record_limit() } else { u64::MAX };
+        let Some(run) = inode.take_queued(chunk.record_limit().min(paced)) else { return false };
 
         let record = Record {
             run: run.no,
@@ -105,6 +107,8 @@ impl Core {
         if tight.is_some() {
             // Under backpressure, later records may have to wait until this one is committed.
             inode.target = inode.target.max(record.run);
+        }
+        if tight.is_some() || (len > KEEP_WHOLE && chunk.pace.wants_sync(chunk.end - chunk.sync_sent)) {
             chunk.want_sync = chunk.end;
             self.sync_wanted.insert(id);
         }
@@ -124,97 +128,13 @@ impl Core {
         true
     }
 
-    /// Picks the chunk for an inode's next record. `last`: the chunk of its previous record. `backlog_max`:
-    /// under backpressure, how many bytes may follow the oldest uncommitted record.
-    fn pick(
-        &mut self,
-        policy: PoolPolicy,
-        last: Option<ChunkId>,
-        len: usize,
-        backlog_max: Option<u64>,
-        now: Duration,
-    ) -> Option<ChunkId> {
-        if self.pools.entry(policy).or_default().hold_until > now {
-            return None;
-        }
-
-        let unfit: Vec<ChunkId> = self.pools[&policy]
-            .open
-            .iter()
-            .copied()
-            .filter(|id| {
-                self.chunks.get(id).is_none_or(|chunk| {
-                    let would_split = len <= KEEP_WHOLE
-                        && chunk.room() < len as u64
-                        && chunk.access.capacity >= 16 * KEEP_WHOLE as u64;
-                    would_split || is_old(chunk.opened_at, now)
-                })
-            })
-            .collect();
-
-        for id in unfit {
-            self.retire(id);
-        }
-        for id in &self.pools[&policy].open {
-            if let Some(chunk) = self.chunks.get_mut(id)
-                && let Some(burst) = &mut chunk.burst
-            {
-                burst.wanted(chunk.end + len as u64);
-            }
-        }
-
-        let has_room = |chunk: &OpenChunk| {
-            chunk.has_window(len) && backlog_max.is_none_or(|backlog_max| chunk.may_follow(len, backlog_max))
-        };
-        let open: Vec<&OpenChunk> =
-            self.pools[&policy].open.iter().filter_map(|id| self.chunks.get(id)).collect();
-        if let Some(chunk) = open.iter().find(|chunk| Some(chunk.id()) == last) {
-            let id = chunk.id();
-            return match chunk.in_flight() {
-                _ if has_room(chunk) => Some(id),
-                // The writer is ahead of its disks.
-                WINDOW_BYTES.. if backlog_max.is_none() => self.pick_stripe(id, len, policy, now),
-                _ => None,
-            };
-        }
-
-        let free = open.iter().filter(|chunk| has_room(chunk));
-        let usable = free.min_by_key(|chunk| chunk.in_flight()).map(|chunk| chunk.id());
-        let congested = open.iter().all(|chunk| chunk.in_flight() > CONGESTED_BYTES);
-        if congested && open.len() < OPEN_MAX {
-            return self.open_spare(policy, now).or(usable);
-        }
-        usable
-    }
-
-    /// Picks a second chunk to stripe a file over, on other daemons. It must be nearly idle, so that the
-    /// stripes are long.
-    fn pick_stripe(
-        &mut self,
-        busy: ChunkId,
-        len: usize,
-        policy: PoolPolicy,
-        now: Duration,
-    ) -> Option<ChunkId> {
-        let busy = self.chunks.get(&busy)?;
-        let pool = self.pools.get_mut(&policy)?;
-        // Further open chunks are for small files, which would otherwise queue behind the stream again.
-        let mut open = pool.open.iter().take(STRIPES).filter_map(|id| self.chunks.get(id));
-        let idle = open.find(|chunk| {
-            chunk.is_apart(&busy.access) && chunk.in_flight() < CONGESTED_BYTES / 2 && chunk.has_window(len)
-        });
-        if idle.is_some() || pool.open.len() >= STRIPES {
-            return idle.map(OpenChunk::id);
-        }
-
-        let nth = pool.spares.iter().position(|spare| busy.is_apart(&spare.access))?;
-        let spare = pool.spares.remove(nth)?;
-        pool.spares.push_front(spare);
-        self.open_spare(policy, now)
-    }
-
     /// Opens a preallocated chunk.
-    fn open_spare(&mut self, policy: PoolPolicy, now: Duration) -> Option<ChunkId> {
+    pub(super) fn open_spare(
+        &mut self,
+        policy: PoolPolicy,
+        has_backlog: bool,
+        now: Duration,
+    ) -> Option<ChunkId> {
         if self.chunks.len() >= CHUNKS_MAX || self.seals >= SEALS_MAX {
             return None;
         }
@@ -230,7 +150,8 @@ impl Core {
 
             pool.open.push(id);
             self.encrypts |= spare.access.key.is_some();
-            self.chunks.insert(id, OpenChunk::new(spare, policy, now));
+            self.chunks
+                .insert(id, OpenChunk::new(spare, policy, Pace::new(pool.last_budget, has_backlog), now));
             return Some(id);
         }
     }
@@ -258,7 +179,7 @@ impl Core {
             self.sync_wanted.insert(id);
         }
         if let Some(pool) = self.pools.get_mut(&chunk.policy) {
-            pool.open.retain(|open| *open != id);
+            pool.close(id);
         }
         self.seal_if_settled(id);
     }
@@ -329,6 +250,7 @@ impl Core {
                 chunk.burst_if_small(bytes.unwrap_or(0));
             }
             chunk.sync_sent = chunk.end;
+            chunk.pace.sync_began(chunk.end, chunk.unsynced(), now);
 
             match last.and_then(|at| self.actions.get_mut(at)) {
                 Some(Action::Append { request, .. }) => request.sync = true,
@@ -345,7 +267,11 @@ impl Core {
             if may_ask && pool.is_short(*policy) && is_within_limits {
                 pool.allocating = true;
                 let count = pool.wanted(*policy, ALLOC_CHUNKS_MAX);
-                self.actions.push(Action::Alloc { policy: *policy, count });
+                let spares = pool.spares.iter().map(|spare| &spare.access);
+                let used = pool.open_in(&self.chunks).map(|chunk| &chunk.access).chain(spares);
+                let beside =
+                    if pool.queued > WINDOW_BYTES { used.map(placement).collect() } else { Vec::new() };
+                self.actions.push(Action::Alloc { policy: *policy, count, beside });
             }
         }
     }
@@ -429,11 +355,14 @@ impl Core {
             self.unacked -= 1;
         }
 
+        let budget = chunk.pace.synced(synced, now).then_some(chunk.pace.budget);
         let owners: BTreeSet<InodeNo> =
             chunk.records.range(before + 1..synced + 1).map(|(_, ino)| *ino).collect();
         self.record_free_space(policy, held.free_bytes, now);
         if synced > before {
-            self.pools.entry(policy).or_default().stored_at = now;
+            let pool = self.pools.entry(policy).or_default();
+            pool.stored_at = now;
+            pool.last_budget = budget.or(pool.last_budget);
         }
         for ino in owners {
             if self.inodes.get_mut(&ino).is_some_and(|inode| inode.synced(id, synced)) {
@@ -521,18 +450,19 @@ impl Core {
         let mut unused = Vec::new();
         let mut affected = Vec::new();
         for pool in self.pools.values_mut() {
-            pool.open.retain(|open| *open != id);
-            // A new data key fences all chunks at once. Trying many spares in turn, with back-off, would
-            // exceed the time-out.
-            let all_fenced =
-                error.code == ErrorCode::ErrorStaleEpoch && pool.failures > 1 && pool.spares.len() > OPEN_MAX;
-            let (bad, good) = pool.spares.drain(..).partition(|spare| all_fenced || suspect(&spare.access));
+            pool.close(id);
+            // A new data key fences all chunks at once, and the removal of a stream all its stripes. Trying
+            // many chunks in turn, with back-off, would exceed the time-out.
+            let is_gone = matches!(error.code, ErrorCode::ErrorStaleEpoch | ErrorCode::ErrorNoChunk);
+            let all_fenced = is_gone && pool.failures > 1 && pool.spares.len() + pool.open.len() > OPEN_MIN;
+            let is_affected = |access: &ChunkAccess| all_fenced || suspect(access);
+            let (bad, good) = pool.spares.drain(..).partition(|spare| is_affected(&spare.access));
             pool.spares = good;
             unused.push(bad);
 
             let chunks = &self.chunks;
             affected.extend(
-                pool.open.iter().filter(|id| chunks.get(id).is_some_and(|chunk| suspect(&chunk.access))),
+                pool.open.iter().filter(|id| chunks.get(id).is_some_and(|chunk| is_affected(&chunk.access))),
             );
         }
 
@@ -572,6 +502,10 @@ impl Core {
             self.abandon_chunk(id, &suspects, &error, true, now);
         }
     }
+}
+
+fn placement(access: &ChunkAccess) -> v1::Placement {
+    v1::Placement { nodes: access.replicas.iter().map(|replica| replica.node).collect() }
 }
 
 fn is_usable(access: &ChunkAccess) -> bool {

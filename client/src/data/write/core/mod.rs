@@ -5,6 +5,7 @@
 //! | `buffer.rs` | take in and drop data and attribute changes |
 //! | `flush.rs`, `sync.rs`, `timers.rs` | start write-back for a flush, for a sync, or by age |
 //! | `dispatch.rs` | send records to chunks; allocate, seal and abandon chunks |
+//! | `striping.rs` | choose the chunk for a record |
 //! | `commits.rs` | commit synced records |
 //! | `resend.rs`, `rewrite.rs` | queue data again after a failure, or after a lost lease |
 //! | `failures.rs`, `timeouts.rs` | report dropped data; end waits for data that stays buffered |
@@ -17,6 +18,7 @@ mod flush;
 mod queries;
 mod resend;
 pub(super) mod rewrite;
+mod striping;
 mod sync;
 mod timeouts;
 mod timers;

@@ -43,7 +43,7 @@ impl Writer {
                         self.append(state, &address, request, encryption);
                     }
                     Action::Commit { .. } => unreachable!("the commits were taken out"),
-                    Action::Alloc { policy, count } => self.alloc(policy, count),
+                    Action::Alloc { policy, count, beside } => self.alloc(policy, count, beside),
                     Action::Seal { chunk, failed, suspects } => self.seal(chunk, failed, &suspects),
                     Action::Wake { ino, waiter: Waiter::Change(place), result } => {
                         state.followed.push((ino, place, result));
@@ -204,7 +204,7 @@ impl Writer {
         }
     }
 
-    fn alloc(&self, policy: PoolPolicy, count: u32) {
+    fn alloc(&self, policy: PoolPolicy, count: u32, beside: Vec<v1::Placement>) {
         self.spawn(|this| async move {
             // Requests can overtake each other, and the master avoids a daemon only once it has the failure
             // report.
@@ -213,7 +213,7 @@ impl Writer {
                 count,
                 replicas: policy.replicas,
                 chunk_size: policy.chunk_size,
-                placements: Vec::new(),
+                placements: beside,
                 nonce: 0,
                 min_replicas: policy.min_replicas,
             };

@@ -1,6 +1,7 @@
 //! The core against a model cluster: whatever fails and however events interleave, flushed bytes are
 //! committed.
 
+mod striping;
 mod world;
 
 use super::attrs::AttrSet;
@@ -635,7 +636,7 @@ fn a_write_that_never_came_ends_no_privileges_later() {
 
 #[test]
 fn full_runs_are_sent_unsynced_in_the_background_and_a_flush_requests_one_sync() {
-    let mut world = World::new(64 << 20, 256 << 20);
+    let mut world = World::with_fast_disks();
     for mib in 0..3 {
         world.write(1, mib << 20, 1 << 20);
         world.deliver_alloc();
@@ -658,7 +659,7 @@ fn full_runs_are_sent_unsynced_in_the_background_and_a_flush_requests_one_sync()
 
 #[test]
 fn small_files_go_into_another_chunk_than_a_stream_that_is_ahead_of_the_disks() {
-    let mut world = World::new(64 << 20, 256 << 20);
+    let mut world = World::with_fast_disks();
     for mib in 0..6 {
         world.write(1, mib << 20, 1 << 20);
         world.deliver_alloc();
@@ -680,7 +681,7 @@ fn small_files_go_into_another_chunk_than_a_stream_that_is_ahead_of_the_disks() 
 #[test]
 fn a_stream_that_is_ahead_of_its_disks_goes_on_to_others_if_there_are_any() {
     for (nodes, sent) in [(3, 8), (4, 16)] {
-        let mut world = World::new(64 << 20, 256 << 20);
+        let mut world = World::with_fast_disks();
         world.nodes = nodes;
         for mib in 0..20 {
             world.write(1, mib << 20, 1 << 20);
@@ -706,7 +707,7 @@ fn a_stream_that_is_ahead_of_its_disks_goes_on_to_others_if_there_are_any() {
 
 #[test]
 fn a_stream_that_moves_to_another_chunk_waits_for_its_fan_out() {
-    let mut world = World::new(64 << 20, 256 << 20);
+    let mut world = World::with_fast_disks();
     world.nodes = 4;
     for mib in 0..12 {
         if mib == 6 {

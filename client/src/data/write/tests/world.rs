@@ -138,6 +138,13 @@ impl World {
         }
     }
 
+    /// A client that has measured fast disks.
+    pub fn with_fast_disks() -> Self {
+        let mut world = Self::new(64 << 20, 256 << 20);
+        world.core.pools.entry(world.core.default_policy).or_default().last_budget = Some(64 << 20);
+        world
+    }
+
     pub fn act(&mut self) {
         for action in self.core.drain_actions() {
             match action {
@@ -152,7 +159,7 @@ impl World {
                     }
                 }
                 Action::Commit { ino, id, commit, .. } => self.commits.push((ino, id, commit)),
-                Action::Alloc { policy, count } => self.allocs.push((policy, count)),
+                Action::Alloc { policy, count, .. } => self.allocs.push((policy, count)),
                 Action::Seal { chunk, failed, .. } => {
                     let chunk = self.chunks.get_mut(&chunk.get()).unwrap();
                     assert!(!chunk.sealed, "sealed once");
@@ -472,7 +479,7 @@ impl World {
 
     pub fn new_chunk(&mut self) -> ChunkAccess {
         let chunk = self.chunks.len() as u64 + 1;
-        let replica = |node: u64| Replica { node, address: format!("node{node}:1"), host: String::new() };
+        let replica = |node: u64| Replica { node, address: format!("node{node}:1"), ..Replica::default() };
         let first = chunk * (self.nodes - 2);
         let replicas = vec![replica(first % self.nodes + 1), replica((first + 1) % self.nodes + 1)];
         let empty = replicas.iter().map(|replica| (replica.address.clone(), Vec::new())).collect();

@@ -1,0 +1,113 @@
+//! How many chunks a stream uses.
+
+use super::world::World;
+use dfs_proto::InodeNo;
+
+const MIB: usize = 1 << 20;
+
+fn cluster(nodes: u64) -> World {
+    let mut world = World::new(64 << 20, 256 << 20);
+    world.nodes = nodes;
+    world
+}
+
+/// Buffers a stream, of which the cluster has stored nothing yet.
+fn write_backlog(world: &mut World) {
+    world.write(1, 0, 60 * MIB);
+    world.flush(1);
+    world.deliver_alloc();
+}
+
+fn used_chunks(world: &World) -> usize {
+    world.chunks.values().filter(|chunk| !chunk.ends.is_empty()).count()
+}
+
+/// After `millis`, the daemons answer the appends so far, except for those to `stalled`.
+fn answer_after(world: &mut World, millis: u64, stalled: Option<u64>) {
+    let due: Vec<u64> = world.appends.iter().map(|request| request.chunk).collect();
+    world.tick(millis);
+    world.deliver_alloc();
+
+    for chunk in due.into_iter().filter(|chunk| Some(*chunk) != stalled) {
+        world.deliver_append(world.appends.iter().position(|request| request.chunk == chunk).unwrap());
+        world.deliver_alloc();
+    }
+}
+
+fn finish(mut world: World) {
+    world.settle();
+    assert!(world.committed[&InodeNo(1)] == world.written[&InodeNo(1)] && world.lost.is_empty());
+}
+
+#[test]
+fn a_backlog_uses_more_chunks_on_more_disks() {
+    for (nodes, stripes) in [(2, 2), (4, 8), (6, 12)] {
+        let mut world = cluster(nodes);
+        write_backlog(&mut world);
+        for _ in 0..4 {
+            answer_after(&mut world, 200, None);
+        }
+
+        assert_eq!(used_chunks(&world), stripes);
+        finish(world);
+    }
+}
+
+#[test]
+fn a_slow_writer_keeps_one_chunk() {
+    let mut world = cluster(12);
+    for mib in 0..12 {
+        world.write(1, mib << 20, MIB);
+        world.store();
+        world.tick(200);
+    }
+
+    assert_eq!(used_chunks(&world), 1);
+    finish(world);
+}
+
+#[test]
+fn a_slow_link_gets_few_chunks() {
+    let mut world = cluster(12);
+    write_backlog(&mut world);
+    for _ in 0..3 {
+        answer_after(&mut world, 3000, None);
+    }
+
+    assert_eq!(used_chunks(&world), 5, "the first four, and one for their rate");
+    finish(world);
+}
+
+#[test]
+fn a_chunk_that_lags_gets_no_more_of_a_stream() {
+    let mut world = cluster(4);
+    write_backlog(&mut world);
+    let slow = world.appends[0].chunk;
+    answer_after(&mut world, 3000, Some(slow));
+    answer_after(&mut world, 100, Some(slow));
+    answer_after(&mut world, 100, None);
+
+    assert!(world.core.inodes[&InodeNo(1)].queued_bytes > 0);
+    world.store();
+    assert_eq!(world.chunks[&slow].replicas[0].1.len(), 2 * MIB);
+    finish(world);
+}
+
+#[test]
+fn fenced_stripes_are_not_tried_one_by_one() {
+    let mut world = cluster(6);
+    write_backlog(&mut world);
+    for _ in 0..4 {
+        answer_after(&mut world, 200, None);
+    }
+    world.settle();
+    world.chunks.values_mut().for_each(|chunk| chunk.fenced = true);
+
+    world.write(2, 0, 4096);
+    world.flush(2);
+    for _ in 0..10 {
+        answer_after(&mut world, 100, None);
+        world.deliver_commit(0);
+    }
+    assert!(world.committed.contains_key(&InodeNo(2)));
+}
