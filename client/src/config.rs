@@ -27,7 +27,7 @@ pub struct ClientConfig {
     pub write_memory: u64,
     /// Size of the read cache, in bytes.
     pub read_cache: u64,
-    /// The readahead limit for a sequential reader, in bytes.
+    /// The readahead limit for a sequential reader, in bytes, or [`ClientConfig::READAHEAD_AUTO`].
     pub readahead: u64,
     /// Whether chunks on this machine are read directly from their files (short-circuit reads).
     pub local_reads: bool,
@@ -48,6 +48,11 @@ pub struct ClientConfig {
     pub sync_names: bool,
 }
 
+impl ClientConfig {
+    /// 16 MiB, and more while the reader waits for a cluster of many disks.
+    pub const READAHEAD_AUTO: u64 = u64::MAX;
+}
+
 impl Default for ClientConfig {
     fn default() -> Self {
         Self {
@@ -58,7 +63,7 @@ impl Default for ClientConfig {
             authority_file: None,
             write_memory: limits::WRITE_MEMORY,
             read_cache: limits::READ_CACHE,
-            readahead: 16 << 20,
+            readahead: Self::READAHEAD_AUTO,
             local_reads: true,
             operation_timeout: Some(Duration::from_millis(limits::OPERATION_MS)),
             connect_timeout: Duration::from_secs(10),

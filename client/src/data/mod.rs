@@ -41,7 +41,7 @@ pub struct DataConfig {
     pub read_cache: u64,
     /// How long an append may stall before its chunk is abandoned and its data is resent elsewhere.
     pub append_progress: Duration,
-    /// Readahead limit for one stream, in bytes. 0: no readahead.
+    /// As [`crate::ClientConfig::readahead`].
     pub readahead_bytes: u64,
     /// How long an operation may stall before it fails. None: forever.
     pub operation_timeout: Option<Duration>,
@@ -57,7 +57,7 @@ impl Default for DataConfig {
             write_memory: limits::WRITE_MEMORY,
             read_cache: limits::READ_CACHE,
             append_progress: Duration::from_millis(limits::APPEND_PROGRESS_MS),
-            readahead_bytes: 16 << 20,
+            readahead_bytes: crate::ClientConfig::READAHEAD_AUTO,
             operation_timeout: Some(Duration::from_millis(limits::OPERATION_MS)),
             write_behind: Duration::from_millis(limits::WRITE_BEHIND_MS),
             local_reads: true,

@@ -30,6 +30,7 @@ pub use readahead::ReadState;
 pub use short_circuit::ShortCircuitReads;
 
 use super::{DataConfig, replacement};
+use crate::ClientConfig;
 use crate::leases::Leases;
 use crate::master::Master;
 use block_cache::{BlockCache, Run};
@@ -48,19 +49,25 @@ use fetch::Fetcher;
 use futures::StreamExt;
 use layout::{LayoutTicket, Layouts, Segment};
 use layout_prefetch::LayoutPrefetch;
-use readahead::{BLOCK, Limits, Plan, WholeFiles};
+use readahead::{BLOCK, Limits, Plan, WINDOW, WholeFiles};
 use replica_selection::Peers;
 use single_flight::{Flight, SingleFlight, Ticket};
 use small_file_readahead::{SmallFileReadahead, Wide};
 use std::ops::Range;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::task::Poll;
 use tokio::runtime::Handle;
 
 /// Pass this as the version if the data need not match the version of the attributes.
 pub const ANY_VERSION: u64 = u64::MAX;
 /// The least that stays cached behind a sequential reader, whose requests may arrive out of order.
 const KEPT_BEHIND: u64 = 4 * BLOCK;
+/// The disks that the usual readahead window keeps busy.
+const DISKS_OF_WINDOW: u64 = 3;
+/// Readahead may always have this many bytes in flight.
+const IN_FLIGHT_MIN: u64 = 64 << 20;
 /// Committed records up to this length go into every cache, because small files are often read soon after.
 const WRITTEN_KEPT_MAX: usize = 128 << 10;
 /// Parts of one read that are fetched at the same time.
@@ -72,6 +79,8 @@ const SCATTERED: u32 = 64;
 const LAYOUT_ANSWERS_MAX: usize = 1024;
 /// How many times a read refetches the layout when its data has moved.
 const LAYOUTS_MAX: usize = 3;
+/// How long a read waits for slices that only its readahead needs.
+const EXTENSION_WAIT: std::time::Duration = std::time::Duration::from_millis(250);
 
 /// The read path: its caches, predictors and I/O.
 pub(crate) struct Reader {
@@ -230,6 +239,29 @@ impl Reader {
     /// The readahead limit for one open file. That data must still be in the cache when it is read.
     fn ahead_memory(&self) -> u64 {
         if self.blocks.keeps(BLOCK) { self.blocks.size().capacity / 4 } else { 0 }
+    }
+
+    /// The most readahead for one stream.
+    fn window_max(&self) -> u64 {
+        if self.ahead_max != ClientConfig::READAHEAD_AUTO {
+            return self.ahead_max;
+        }
+        WINDOW * (1 + self.locations.disk_count().saturating_sub(DISKS_OF_WINDOW))
+    }
+
+    fn ahead_limits(&self) -> Limits {
+        Limits {
+            stream: if self.ahead_max == ClientConfig::READAHEAD_AUTO { WINDOW } else { self.ahead_max },
+            waiting_stream: self.window_max(),
+            file: self.ahead_memory(),
+            fetchable: self.peers().bandwidth.ahead().min(self.room_in_flight()),
+        }
+    }
+
+    /// How much more readahead may be in flight.
+    fn room_in_flight(&self) -> u64 {
+        let limit = IN_FLIGHT_MIN.max(self.window_max().min(self.ahead_memory()));
+        limit.saturating_sub(self.single_flight.bytes_in_flight())
     }
 
     pub(crate) fn committed(&self, ino: InodeNo, slices: &[CommitSlice], version: Option<u64>) {
@@ -391,8 +423,7 @@ impl Reader {
     ) -> FsResult<Bytes> {
         let end = offset + len as u64;
         let range = offset..end;
-        let limits =
-            Limits { stream: self.ahead_max.min(self.peers().bandwidth.ahead()), file: self.ahead_memory() };
+        let limits = self.ahead_limits();
         let mut plan = state.plan(range.clone(), attr.size.max(end), limits, &self.whole_files);
         if !self.blocks.keeps(BLOCK) {
             // Every read would fetch the whole block again.
@@ -411,7 +442,22 @@ impl Reader {
         };
 
         let version = attr.version;
-        let mut result = self.read_once(ino, range.clone(), version, pattern, &plan).await;
+        if !plan.ahead.is_empty() {
+            self.extend_layout(ino, &range, &plan.ahead, version).await;
+        }
+
+        let mut result = {
+            let mut read = pin!(self.read_once(ino, range.clone(), version, pattern, &plan));
+            match futures::poll!(&mut read) {
+                Poll::Ready(result) => result,
+                Poll::Pending => {
+                    if plan.sequential {
+                        state.waits();
+                    }
+                    read.await
+                }
+            }
+        };
 
         // Compaction may have moved the data since the layout was cached, so query the master. It may move
         // again meanwhile.
@@ -430,6 +476,16 @@ impl Reader {
             ErrorCode::ErrorNoChunk => FsError { code: ErrorCode::ErrorIo, ..error },
             _ => error,
         })
+    }
+
+    /// Caches the slices of a readahead range, if those of the read are cached. Readahead skips all others.
+    async fn extend_layout(&self, ino: InodeNo, read: &Range<u64>, ahead: &Range<u64>, version: u64) {
+        let knows = |to| self.layouts.knows(ino, read.start, to, 0);
+        if knows(read.end) && !knows(ahead.end) {
+            let from = if knows(ahead.start) { ahead.start } else { read.end };
+            let extension = Box::pin(self.segments(ino, from, ahead.end, version, true));
+            let _fails_when_read = tokio::time::timeout(EXTENSION_WAIT, extension).await;
+        }
     }
 
     async fn read_once(
@@ -571,7 +627,7 @@ impl Reader {
         let length = self.locations.length(place.chunk).filter(|_| self.blocks.keeps(BLOCK)).unwrap_or(0);
         if let Some(Wide { now, next }) = self.small_files.wide(place.chunk, from, len, length) {
             let ticket = self.fetch_wide(*part, covers, now);
-            if let Some(next) = next.filter(|_| !self.single_flight.is_full()) {
+            if let Some(next) = next.filter(|_| self.room_in_flight() > 0) {
                 drop(self.fetch_wide(*part, (next.start, 1), next));
             }
             return ticket;
@@ -682,7 +738,7 @@ impl Reader {
     /// Evicts as much behind a sequential reader as it fetches ahead. A file that far exceeds the cache
     /// would only displace other data.
     fn drop_behind(&self, ino: InodeNo, ahead: &Range<u64>) {
-        let distance = 2 * self.ahead_max.min(self.ahead_memory()) + KEPT_BEHIND;
+        let distance = 2 * self.window_max().min(self.ahead_memory()) + KEPT_BEHIND;
         let [from, to] = [ahead.start, ahead.end].map(|at| at.saturating_sub(distance));
         if from >= to {
             return;
@@ -718,9 +774,6 @@ impl Reader {
             }
 
             for part in parts(ino, &slice, segment.offset..segment.offset + segment.length) {
-                if self.single_flight.is_full() {
-                    return;
-                }
                 if !self.blocks.has(part.place.chunk, part.cache_offset(), part.len) {
                     drop(self.start_fetch(&part));
                 }

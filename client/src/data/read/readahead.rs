@@ -8,6 +8,9 @@
 //! | under 32 KiB | 64 KiB | nothing |
 //! | under 256 KiB | 128 to 512 KiB | nothing |
 //! | more | 1 MiB | at most four times as much |
+//!
+//! A window exceeds [`WINDOW`] only while the program waits for the cluster. Otherwise it would fill the cache
+//! with data that is read much later.
 
 use parking_lot::Mutex;
 use std::ops::Range;
@@ -16,6 +19,10 @@ use std::sync::atomic::Ordering::Relaxed;
 
 /// No fetch crosses a multiple of this many bytes of the file, so that later reads find whole blocks.
 pub const BLOCK: u64 = 1 << 20;
+/// The usual limit of a stream's window, which keeps the disks of three replicas busy.
+pub const WINDOW: u64 = 16 << 20;
+/// Each wait widens a file's windows by one part in this many, and they shrink by that part of what is read.
+const WIDENING: u64 = 4;
 /// A shorter fetch would cost about as much.
 const FETCH_MIN: u64 = 64 << 10;
 /// A stream gets at most this many bytes in advance for each that it has read.
@@ -38,6 +45,8 @@ pub struct ReadState(Mutex<Streams>);
 struct Streams {
     all: Vec<Stream>,
     reads: u64,
+    /// By how much waits have widened the windows.
+    widening: u64,
 }
 
 #[derive(Debug, Default)]
@@ -84,8 +93,12 @@ impl WholeFiles {
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     pub stream: u64,
+    /// For a stream whose program waits for the cluster.
+    pub waiting_stream: u64,
     /// For all streams of an open file together.
     pub file: u64,
+    /// What may be fetched now, beyond what is in flight.
+    pub fetchable: u64,
 }
 
 /// What to fetch for one read.
@@ -113,6 +126,12 @@ impl ReadState {
         self.0.lock().add(stream);
     }
 
+    /// A read of a stream has to wait for its data.
+    pub fn waits(&self) {
+        let mut streams = self.0.lock();
+        streams.widening = streams.widening.saturating_add((WINDOW + streams.widening) / WIDENING);
+    }
+
     /// Records a read in a file of `size` bytes.
     pub fn plan(&self, read: Range<u64>, size: u64, limits: Limits, whole_files: &WholeFiles) -> Plan {
         let mut streams = self.0.lock();
@@ -123,7 +142,9 @@ impl ReadState {
         let known = streams.find(&read);
         let index = known.unwrap_or_else(|| streams.add(Stream::starting(&read, first_block, whole_files)));
         streams.all[index].last_read = now;
-        let most = limits.stream.min(streams.share_of(limits.file));
+        let widening = streams.widening.min(limits.waiting_stream - limits.stream);
+        streams.widening = widening.saturating_sub((read.end - read.start) / WIDENING);
+        let most = (limits.stream + widening).min(streams.share_of(limits.file));
 
         let stream = &mut streams.all[index];
         let is_contiguous = known.is_some() && read.start == stream.next;
@@ -132,7 +153,7 @@ impl ReadState {
             Plan {
                 sequential: true,
                 fetch: stream.fetch_for(&read),
-                ahead: stream.ahead_of(&read, size, most),
+                ahead: stream.ahead_of(&read, size, most, limits.fetchable),
             }
         } else {
             stream.fetch = read.clone();
@@ -215,7 +236,7 @@ impl Stream {
         self.fetch.clone()
     }
 
-    fn ahead_of(&mut self, read: &Range<u64>, size: u64, most: u64) -> Range<u64> {
+    fn ahead_of(&mut self, read: &Range<u64>, size: u64, most: u64, fetchable: u64) -> Range<u64> {
         let has_begun = self.used > 0 || self.bounds.is_some();
         if has_begun && read.end / STRIDE > self.reached / STRIDE {
             self.window = (self.window * 2).max(BLOCK).min(self.allowance()).min(most);
@@ -228,6 +249,7 @@ impl Stream {
         let from = self.ahead_to.max(read.end.next_multiple_of(BLOCK));
         let to =
             read.end.saturating_add(self.window).checked_next_multiple_of(BLOCK).unwrap_or(last).min(last);
+        let to = to.min(from.saturating_add(fetchable - fetchable % BLOCK));
         if to <= from {
             return 0..0;
         }
@@ -243,7 +265,8 @@ mod tests {
 
     const KIB: u64 = 1 << 10;
     const MIB: u64 = 1 << 20;
-    const LIMITS: Limits = Limits { stream: 16 * MIB, file: 64 * MIB };
+    const LIMITS: Limits =
+        Limits { stream: 16 * MIB, waiting_stream: 16 * MIB, file: 64 * MIB, fetchable: u64::MAX };
 
     /// An open file with a cache that keeps everything.
     struct File<'w> {
@@ -395,5 +418,38 @@ mod tests {
         let mut file = File::open(&whole_files, 100 * MIB);
         file.limits.file = MIB / 4;
         assert!((0..8).all(|at| file.read(at * MIB, MIB).ahead.is_empty()));
+    }
+
+    #[test]
+    fn only_a_stream_that_waits_gets_a_wider_window() {
+        let whole_files = WholeFiles::default();
+        let mut file = File::open(&whole_files, 2048 * MIB);
+        file.limits = Limits { waiting_stream: 128 * MIB, file: 512 * MIB, ..LIMITS };
+        let mut window_after = |blocks: Range<u64>, waits: bool| {
+            let mut end = 0;
+            for block in blocks.clone() {
+                end = end.max(file.read(block * MIB, MIB).ahead.end);
+                if waits {
+                    file.state.waits();
+                }
+            }
+            end / MIB - blocks.end
+        };
+
+        assert_eq!(window_after(0..100, false), 16);
+        assert_eq!(window_after(100..120, true), 128);
+        assert_eq!(window_after(120..700, false), 16);
+    }
+
+    #[test]
+    fn readahead_that_must_wait_for_the_link_is_not_skipped() {
+        let whole_files = WholeFiles::default();
+        let mut file = File::open(&whole_files, 64 * MIB);
+        file.limits.fetchable = 2 * MIB;
+        for block in 0..64 {
+            let ahead = file.read(block * MIB, MIB).ahead;
+            assert!(ahead.end - ahead.start <= 2 * MIB);
+        }
+        assert!(file.misses <= 2, "{}", file.misses);
     }
 }

@@ -12,9 +12,6 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-/// Readahead stops when this many bytes are in flight.
-const AHEAD_MAX: usize = 64 << 20;
-
 type Landing = watch::Receiver<Option<FsResult<Run>>>;
 
 struct Entry {
@@ -75,9 +72,8 @@ impl SingleFlight {
         self.0.lock()
     }
 
-    /// Whether so much is in flight that readahead should stop.
-    pub(crate) fn is_full(&self) -> bool {
-        self.lock().bytes >= AHEAD_MAX
+    pub(crate) fn bytes_in_flight(&self) -> u64 {
+        self.lock().bytes as u64
     }
 
     /// Joins an in-flight fetch that includes `covers` (offset and length), or starts a fetch of `range`,
