@@ -19,6 +19,7 @@ GROUPS = ("streams", "bulk", "rereads", "names", "sqlite", "tree")
 SUITES = {
     "everyday": "tar, rsync, cp and git, as root and as ordinary users (the default)",
     "programs": "pip, make, git, Samba and S3, as root and as ordinary users",
+    "scale-out": "streams over twelve servers, or from four clients, with slow links",
     "micro": "streams, random I/O, metadata calls and SQLite, and then --two-mounts",
     "two-mounts": "two mounts work on the same files",
     "shared": "what a second mount costs the first",
@@ -191,7 +192,8 @@ def rules(options: Options, given: argparse.Namespace) -> list[tuple[object, str
         (CEILING in peers and options.benchmark not in ("micro", "shared"), "the ceiling has no second mount"),
         (is_installed and peers - set(OTHER_FILE_SYSTEMS), f"the profile `installed` compares only with {', '.join(OTHER_FILE_SYSTEMS)}"),
         (options.benchmark in FEATURES and compares, f"--{options.benchmark} sets up its own clusters"),
-        (options.benchmark in ("everyday", "programs") and not is_installed, f"--{options.benchmark} needs the profile `installed`"),
+        (options.benchmark in ("everyday", "programs", "scale-out") and not is_installed, f"--{options.benchmark} needs the profile `installed`"),
+        (options.benchmark == "scale-out" and peers - {"moosefs"}, "--scale-out compares only with moosefs"),
         (options.benchmark == "round-trips" and options.profile != "production", "--round-trips needs the profile `production`"),
         (options.tls and options.profile != "same-machine", "--tls needs the profile `same-machine`"),
         (options.against and "," in options.profile, "--against takes one profile"),

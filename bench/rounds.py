@@ -49,8 +49,8 @@ def make_dfs(name: str, site: Site, options: Options) -> System:
     return Local(site, ["--no-gateway", *flags], variables, programs=programs, local_reads=local_reads)
 
 
-def start(name: str, sandbox: Sandbox, options: Options) -> System:
-    site = Site(sandbox, name, is_spread=options.profile == "installed")
+def start(name: str, sandbox: Sandbox, options: Options, storage_machines: int = 0) -> System:
+    site = Site(sandbox, name, is_spread=options.profile == "installed", storage_machines=storage_machines)
     if options.profile == "1ms":
         site.set_round_trip(1000)
 
@@ -82,7 +82,7 @@ def run(suite: Suite, options: Options, inputs: Path) -> Results:
 
     for group in schedule(names, rounds, interleave=options.interleave, needs_new_cluster=suite.needs_new_cluster):
         with Sandbox() as sandbox, logs_kept_after_error(sandbox):
-            running = {name: start(name, sandbox, options) for name in dict(group)}
+            running = {name: start(name, sandbox, options, suite.storage_machines) for name in dict(group)}
             turns = [(name, Turn(options, running[name], number, inputs)) for name, number in group]
 
             for name, turn in turns:

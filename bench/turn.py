@@ -60,3 +60,5 @@ class Suite:
     rounds: int = 3
     # It stores so much that each round needs a new cluster.
     needs_new_cluster: bool = False
+    # Machines that only store data. 0: the masters' machines store it.
+    storage_machines: int = 0

@@ -36,23 +36,23 @@ class Dfs(System):
 
 
 class Installed(Dfs):
-    """Three machines with a master and a chunk daemon each, and clients that join with a token."""
+    """Three masters, a chunk daemon on each storage machine, and clients that join with a token."""
 
     def start(self) -> None:
-        first, *others = self.servers()
-        self._set_up(first, "init", "--role", "master,chunkd", *self._server_options(first))
+        first, *others = dict.fromkeys(self.servers() + self.storage())
+        self._set_up(first, "init", "--role", ",".join(self._roles(first)), *self._server_options(first))
         self.as_admin = ["--config", self._settings(first) / "client.toml"]
         self._start_servers(first)
 
         for machine in others:
-            self._set_up(machine, "join", self._token("master,chunkd"), *self._server_options(machine))
+            self._set_up(machine, "join", self._token(",".join(self._roles(machine))), *self._server_options(machine))
             self._start_servers(machine)
 
         def all_serve() -> bool:
             status = self.json("status")
             voters = sum(master["voter"] for master in status["masters"])
             daemons = sum(node["state"] == "up" for node in status["nodes"])
-            return bool(voters == daemons == COPIES)
+            return bool(voters == COPIES and daemons == len(self.storage()))
 
         wait_for("all masters vote and all chunk daemons are up", all_serve)
         # The machines share a disk, so a client could open the daemons' files.
@@ -64,6 +64,9 @@ class Installed(Dfs):
         # As in dfs-mount@.service.
         options = ["recover", f"config={self._settings(machine)}/client.toml", *options]
         return [self.programs / "dfs-mount", "--foreground", "-o", ",".join(options), path]
+
+    def _roles(self, machine: Machine) -> list[str]:
+        return [role for role, machines in (("master", self.servers()), ("chunkd", self.storage())) if machine in machines]
 
     def _settings(self, machine: Machine) -> Path:
         return self.site.folder(f"{machine.name}/etc")
@@ -78,7 +81,7 @@ class Installed(Dfs):
         machine.run(self.programs / "dfs", "cluster", *arguments, "--dir", self._settings(machine))
 
     def _start_servers(self, machine: Machine) -> None:
-        for role in ("master", "chunkd"):
+        for role in self._roles(machine):
             config = self._settings(machine) / f"{role}.toml"
             machine.start(f"{machine.name}-{role}", self.programs / f"dfs-{role}", "--config", config)
 

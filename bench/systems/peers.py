@@ -25,7 +25,7 @@ def wait_for_copies(mount: Mount, count: Callable[[], int]) -> None:
 
 
 class MooseFs(System):
-    """One master, and three chunk servers."""
+    """One master, and a chunk server on each storage machine."""
 
     packages = {"mfsmaster": "moosefs-master", "mfschunkserver": "moosefs-chunkserver", "mfsmount": "moosefs-client"}
 
@@ -38,7 +38,7 @@ class MooseFs(System):
         self._serve(self.master, "mfsmaster", home, EXPORTS_FILENAME=home / "exports", TOPOLOGY_FILENAME=home / "topology")
         wait_for("the master listens", lambda: self.master.is_listening(9421))
 
-        for number, machine in enumerate(self.servers()):
+        for number, machine in enumerate(self.storage()):
             home = self.site.folder(f"chunkserver-{number}")
             (home / "disks").write_text(f"{self.site.folder(f'chunks-{number}')}\n")
             network = {"MASTER_HOST": self.master.address, "BIND_HOST": machine.address, "CSSERV_LISTEN_PORT": 9431 + number}

@@ -38,6 +38,14 @@ class Machine:
             words = [str(word) for word in command]
             return subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=file, stderr=file, env=env, start_new_session=True)
 
+    def limit_link(self, mib_per_second: int | None) -> None:
+        """In each direction. None: no limit."""
+        assert self.site.switch
+        queue = f"tbf rate {mib_per_second}mibps burst 128k latency 20ms" if mib_per_second else "pfifo"
+        for network, device in ((self.network, "eth0"), (self.site.switch, f"port{self.address.rpartition('.')[2]}")):
+            with network.entered():
+                configure("tc", f"qdisc replace dev {device} root {queue}")
+
     def is_listening(self, port: int) -> bool:
         with self.entered(), socket.socket() as probe:
             return probe.connect_ex((self.address, port)) == 0
@@ -46,8 +54,9 @@ class Machine:
 class Site:
     """With `is_spread`, a switch joins its machines. Otherwise all names stand for one machine."""
 
-    def __init__(self, sandbox: Sandbox, name: str, *, is_spread: bool = False) -> None:
+    def __init__(self, sandbox: Sandbox, name: str, *, is_spread: bool = False, storage_machines: int = 0) -> None:
         self.sandbox = sandbox
+        self.storage_machines = storage_machines
         self.directory: Path = sandbox.work / name
         self.logs = self.folder("log")
         self.machines: dict[str, Machine] = {}

@@ -75,3 +75,6 @@ class System(ABC):
 
     def servers(self) -> list[Machine]:
         return [self.site.machine(f"server-{number}") for number in range(1, COPIES + 1)]
+
+    def storage(self) -> list[Machine]:
+        return [self.site.machine(f"storage-{number}") for number in range(self.site.storage_machines)] or self.servers()

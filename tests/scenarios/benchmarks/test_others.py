@@ -12,6 +12,7 @@ pytestmark = pytest.mark.needs("fio", "cc", "make", "git", "curl", "smbd", "smbc
 # Options, and a row that comes late in their output.
 CASES = {
     "programs": (["--programs", "--rows", "small"], "s3_remove.small"),
+    "scale_out": (["--scale-out", "--rows", "servers,clients"], "clients.strided_read"),
     "micro": (["--micro"], "overwrite_own"),
     "builds": (["--against", PROGRAMS, "--profile", "production", "--interleave"], "small_files_geomean"),
     "delay": (["--profile", "1ms", "--two-mounts", "--rows", "handoff"], "handoff"),
