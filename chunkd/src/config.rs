@@ -45,9 +45,8 @@ pub struct Config {
     /// What is left free on each disk.
     #[serde(default = "default_reserve")]
     pub reserve: ByteSize,
-    /// Bytes a second that are verified in search of damage; 0: none.
-    #[serde(default = "default_scrub")]
-    pub scrub_bandwidth: ByteSize,
+    /// Bytes a second that are verified in search of damage; 0: none; absent: a default rate for each disk.
+    pub scrub_bandwidth: Option<ByteSize>,
     /// How long a disk may make no progress before the requests that wait for it fail, in milliseconds.
     #[serde(default = "default_patience_ms")]
     pub patience_ms: u64,
@@ -58,10 +57,6 @@ pub struct Config {
 
 fn default_patience_ms() -> u64 {
     PATIENCE_MS
-}
-
-fn default_scrub() -> ByteSize {
-    ByteSize(8 << 20)
 }
 
 fn default_reserve() -> ByteSize {

@@ -197,7 +197,7 @@ impl Daemon {
         let mut stopped = stopping.clone();
         let scrub = async move {
             tokio::select! {
-                _ = join(scrubbed.drop_spares(), scrubbed.scrub(config.scrub_bandwidth.get())) => {}
+                _ = join(scrubbed.drop_spares(), scrubbed.scrub(config.scrub_bandwidth.map(dfs_proto::units::ByteSize::get))) => {}
                 _ = stopped.wait_for(|stopping| *stopping) => {}
             }
         };

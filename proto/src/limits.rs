@@ -137,6 +137,9 @@ pub const SESSION_TTL_MS: u64 = 20_000;
 /// How long a session may take to give a lease back without committing anything of the inode meanwhile; then
 /// it is cut off.
 pub const RECALL_MS: u64 = 10_000;
+/// The most separate ranges in a range lease, and the most that one request asks for ahead.
+pub const LEASE_RANGES_MAX: usize = 16_384;
+pub const RANGES_AHEAD_MAX: u32 = 1024;
 /// Safety margin: a client treats its session as lost this long before the leader may expire it.
 pub const LEASE_MARGIN_MS: u64 = 2_000;
 /// The most leases of one client; it gives back those it used least.
@@ -209,9 +212,11 @@ pub const FETCH_BYTES: u64 = 1 << 20;
 pub const FETCH_RECORDS: usize = 4096;
 pub const FETCH_PROGRESS_MS: u64 = 10_000;
 pub const FETCH_TOKEN_MS: u64 = 600_000;
-/// How many copies a daemon makes at once; how long one may take at least, and besides for each so many bytes
-/// a second.
-pub const COPIES_PER_NODE: usize = 2;
+/// A daemon makes one copy at a time for each of its disks, but at least two. Background work counts no more
+/// disks than this, because the bandwidth limits are for the whole daemon.
+pub const COPIES_MIN: usize = 2;
+pub const BUSY_DISKS_MAX: usize = 8;
+/// How long a copy may take at least, and besides for each so many bytes a second.
 pub const COPY_WAIT_MS: u64 = 60_000;
 pub const SLOWEST_COPY: u64 = 1 << 20;
 /// Bytes that each daemon copies in a second at most to make up for lost replicas (setting; 0: no limit).
@@ -220,16 +225,16 @@ pub const REPAIR_BANDWIDTH: u64 = 200 << 20;
 pub const BACKUP_PROGRESS_MS: u64 = 30_000;
 /// Bytes of chunks that are compacted which each daemon copies in a second at most (setting; 0: no limit).
 pub const COMPACTION_BANDWIDTH: u64 = 64 << 20;
-/// And while clients are served there, and for some time after, as long as a tenth of the space is free.
+/// And for each disk while clients are served there, and for some time after, as long as a tenth of the space is free.
 pub const COMPACTION_BESIDE: u64 = 8 << 20;
 pub const SERVED_LATELY_MS: u64 = 10_000;
 /// How long a sparse chunk must see no removals before it is compacted (a setting), and the multiple of that
 /// time after which it is compacted regardless.
 pub const COMPACT_AFTER_MS: u64 = 10_000;
 pub const COMPACT_PATIENCE: u32 = 6;
-/// Compactions at once; the most chunks and pieces of them that one makes a chunk of; extents moved with one
-/// command.
-pub const COMPACTIONS_AT_ONCE: usize = 4;
+/// A cluster runs one compaction and one conversion at a time for every two disks, within these bounds.
+pub const REWRITES_MIN: usize = 4;
+pub const REWRITES_MAX: usize = 256;
 /// How many times the rest of a chunk that cannot be compacted is doubled at most.
 pub const COMPACT_RESTS_DOUBLED: u32 = 6;
 /// What gathering a piece may take besides its bytes: a round trip to another daemon, and its place on a

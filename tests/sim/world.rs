@@ -324,7 +324,7 @@ pub fn start_chunkd_with(
                 rack: String::new(),
                 capacity: None,
                 reserve: ByteSize(0),
-                scrub_bandwidth: ByteSize(16 << 20),
+                scrub_bandwidth: Some(ByteSize(16 << 20)),
                 telemetry: dfs_chunkd::config::Telemetry::default(),
                 patience_ms: 1_500,
             };

@@ -13,8 +13,8 @@ use dfs_proto::address::node_at;
 use dfs_proto::checksum::unit_checksums;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::{
-    CHECKSUM_UNIT, COMPACTION_BESIDE, DEFRAGMENT_SOURCES_MAX, FETCH_PROGRESS_MS, FETCH_TOKEN_MS,
-    GATHER_PIECES_MAX, RECORD_MAX,
+    BUSY_DISKS_MAX, CHECKSUM_UNIT, COMPACTION_BESIDE, DEFRAGMENT_SOURCES_MAX, FETCH_PROGRESS_MS,
+    FETCH_TOKEN_MS, GATHER_PIECES_MAX, RECORD_MAX,
 };
 use dfs_proto::storage::locator;
 use dfs_proto::{ByteLen, ChunkId, Epoch, FsError, FsResult, v1};
@@ -254,11 +254,12 @@ impl Copier {
             }
             done += count;
 
+            let beside_clients = COMPACTION_BESIDE * self.store.disk_count().clamp(1, BUSY_DISKS_MAX) as u64;
             let limit = match order.bytes_per_second {
                 limit if order.is_conversion || !self.store.should_throttle() => limit,
                 // No limit.
-                0 => COMPACTION_BESIDE,
-                limit => limit.min(COMPACTION_BESIDE),
+                0 => beside_clients,
+                limit => limit.min(beside_clients),
             };
             unthrottled += length as u64;
             if unthrottled >= limit / WAITS_PER_SECOND || done == parts.len() {

@@ -399,6 +399,12 @@ impl Store {
         self.0.dirs.totals().free_bytes
     }
 
+    /// The data directories that have not failed.
+    #[must_use]
+    pub fn disk_count(&self) -> usize {
+        self.0.dirs.all.iter().filter(|dir| !dir.has_failed()).count()
+    }
+
     /// A client is being served.
     pub fn serves_client(&self) {
         *self.0.served.lock() = Some(Instant::now());

@@ -11,6 +11,9 @@ use dfs_env::DiskFile;
 use dfs_env::disk::OpenMode;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::{ChunkId, FsResult};
+use futures::future::join_all;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -18,6 +21,8 @@ use std::time::Duration;
 /// The pause between two rounds, and after a chunk at least.
 const SCRUB_PAUSE: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(10);
+/// The bytes a second for each disk, unless `scrub_bandwidth` is set.
+const DISK_RATE: u64 = 8 << 20;
 
 impl Chunk {
     /// Reads a sealed chunk from the disk, past what the machine has in memory, and verifies every byte of
@@ -147,47 +152,62 @@ impl Store {
         self.0.env.blocking(move || Ok(verify())).await?
     }
 
-    /// Verifies all chunks, one after the other, so many bytes a second at most; 0: none.
-    pub async fn scrub(&self, bytes_per_second: u64) {
-        if bytes_per_second == 0 {
+    /// Verifies all chunks over and over, on all disks at once. `bytes_per_second` is shared among the disks;
+    /// 0: no scrubbing. None: each disk has the default rate.
+    pub async fn scrub(&self, bytes_per_second: Option<u64>) {
+        if bytes_per_second == Some(0) {
             return;
         }
 
         // A daemon that is restarted often must not verify the same chunks every time.
         let mut after = self.0.env.random();
+        let counters = &self.0.counters;
         loop {
-            let found = self.report();
-            let chunks: Vec<u64> =
-                found.iter().filter(|one| one.sealed || one.length > 0).map(|one| one.chunk).collect();
-            if chunks.is_empty() {
-                tokio::time::sleep(SCRUB_PAUSE).await;
-                continue;
-            }
+            let disks = self.chunks_by_disk();
+            let chunks = disks.values().map(Vec::len).sum();
+            if chunks > 0 {
+                let rate = bytes_per_second.map_or(DISK_RATE, |total| (total / disks.len() as u64).max(1));
+                counters.scrub_pending.store(chunks, Ordering::Relaxed);
+                join_all(disks.values().map(|chunks| self.scrub_disk(chunks, after, rate))).await;
 
-            let first = chunks.partition_point(|chunk| *chunk <= after % (chunks[chunks.len() - 1] + 1));
-            let counters = &self.0.counters;
-            for (done, chunk) in chunks[first..].iter().chain(&chunks[..first]).enumerate() {
-                counters.scrub_pending.store(chunks.len() - done, Ordering::Relaxed);
-                let bytes = match self.scrub_chunk(ChunkId(*chunk)).await {
-                    Ok(settled) => settled.length,
-                    // Deleted since the round began.
-                    Err(error) if error.code == ErrorCode::ErrorNoChunk => continue,
-                    Err(error) => {
-                        tracing::error!(%error, "scrub");
-                        counters.scrub_errors.add(1);
-                        0
-                    }
-                };
-                counters.scrubbed_bytes.add(bytes);
-                tokio::time::sleep(PAUSE + Duration::from_secs_f64(bytes as f64 / bytes_per_second as f64))
-                    .await;
+                counters.scrub_passes.add(1);
+                tracing::info!(chunks, "every chunk has been verified");
+                after = 0;
             }
-
-            counters.scrub_pending.store(0, Ordering::Relaxed);
-            counters.scrub_passes.add(1);
-            tracing::info!(chunks = chunks.len(), "every chunk has been verified");
-            after = 0;
             tokio::time::sleep(SCRUB_PAUSE).await;
+        }
+    }
+
+    /// The chunks that have data, in order, for each data directory that has any.
+    fn chunks_by_disk(&self) -> BTreeMap<Option<PathBuf>, Vec<u64>> {
+        let mut disks = BTreeMap::<_, Vec<u64>>::new();
+        for found in self.report().iter().filter(|one| one.sealed || one.length > 0) {
+            let place = self.known(ChunkId(found.chunk)).and_then(|chunk| chunk.snapshot().place);
+            disks.entry(place.map(|(dir, _)| dir.path.clone())).or_default().push(found.chunk);
+        }
+        disks
+    }
+
+    /// Verifies these chunks once, beginning behind `after`.
+    async fn scrub_disk(&self, chunks: &[u64], after: u64, bytes_per_second: u64) {
+        let counters = &self.0.counters;
+        let first = chunks.partition_point(|chunk| *chunk <= after % (chunks[chunks.len() - 1] + 1));
+        for chunk in chunks[first..].iter().chain(&chunks[..first]) {
+            let verified = self.scrub_chunk(ChunkId(*chunk)).await;
+            counters.scrub_pending.fetch_sub(1, Ordering::Relaxed);
+            let bytes = match verified {
+                Ok(settled) => settled.length,
+                // Deleted since the round began.
+                Err(error) if error.code == ErrorCode::ErrorNoChunk => continue,
+                Err(error) => {
+                    tracing::error!(%error, "scrub");
+                    counters.scrub_errors.add(1);
+                    0
+                }
+            };
+
+            counters.scrubbed_bytes.add(bytes);
+            tokio::time::sleep(PAUSE + Duration::from_secs_f64(bytes as f64 / bytes_per_second as f64)).await;
         }
     }
 }

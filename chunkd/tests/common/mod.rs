@@ -39,7 +39,7 @@ pub fn config(dir: &Path, name: &str) -> Config {
         rack: String::new(),
         capacity: None,
         reserve: 0.into(),
-        scrub_bandwidth: 0.into(),
+        scrub_bandwidth: Some(0.into()),
         telemetry: dfs_chunkd::config::Telemetry::default(),
         patience_ms: 60_000,
     }

@@ -166,7 +166,7 @@ impl Cluster {
             rack: String::new(),
             capacity: None,
             reserve: ByteSize(0),
-            scrub_bandwidth: 0.into(),
+            scrub_bandwidth: Some(0.into()),
             telemetry: dfs_chunkd::config::Telemetry::default(),
             patience_ms: 60_000,
         };

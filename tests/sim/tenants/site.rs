@@ -131,7 +131,7 @@ pub fn start(sim: &mut turmoil::Sim<'_>, seed: u64) -> Cluster {
     };
     let daemon = |config: &mut dfs_chunkd::Config| {
         config.capacity = Some(ByteSize(CAPACITY));
-        config.scrub_bandwidth = ByteSize(256 << 10);
+        config.scrub_bandwidth = Some(ByteSize(256 << 10));
     };
 
     let group = masters(seed);

@@ -60,7 +60,7 @@ pub fn run(seed: u64, days: u32) -> Result<Report, Violation> {
 
     let small = |config: &mut dfs_chunkd::Config| {
         config.capacity = Some(ByteSize(CAPACITY));
-        config.scrub_bandwidth = ByteSize(64 << 10);
+        config.scrub_bandwidth = Some(ByteSize(64 << 10));
     };
     let machines = (1..=DAEMONS).map(|id| world::start_chunkd_with(&mut sim, id, seed, group, small));
     let disks = machines.map(|machine| (machine.host, machine.disk)).collect();

@@ -175,7 +175,7 @@ async fn the_scrubber_finds_damage_in_an_open_chunk() {
         }
     };
     tokio::select! {
-        () = store.scrub(u64::MAX) => unreachable!("it does not end"),
+        () = store.scrub(Some(u64::MAX)) => unreachable!("it does not end"),
         () = first_pass => {}
     }
 

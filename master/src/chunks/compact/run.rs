@@ -17,7 +17,7 @@ use crate::leader::context::MasterContext;
 use crate::leader::job::{BackgroundJob, Progress, record_error};
 use crate::leader::{LeaderResult, NotLeading, store_failed};
 use crate::state;
-use dfs_proto::limits::{COMPACTIONS_AT_ONCE, GATHER_SOURCES_MAX, MOVES_PER_COMMAND};
+use dfs_proto::limits::{GATHER_SOURCES_MAX, MOVES_PER_COMMAND};
 use dfs_proto::v1::{self, ChunkState, ExtentRow, Move, system};
 use dfs_proto::{ByteLen, ByteOffset, ChunkId};
 use futures::StreamExt;
@@ -278,7 +278,7 @@ impl BackgroundJob for Compactor {
                 return;
             }
 
-            while running.len() < COMPACTIONS_AT_ONCE
+            while running.len() < self.manager.nodes.rewrite_slots()
                 && let Some(sources) = self.select_urgent().or_else(|| self.select_sources())
             {
                 running.push(self.compact(sources));

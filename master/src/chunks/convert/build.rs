@@ -19,10 +19,11 @@ pub async fn build(
     new_chunk: &RewrittenChunk<'_>,
     spec: &ChunkSpec<'_>,
     limit: u64,
+    yields: bool,
 ) -> Result<(), ConvertError> {
     let form = new_chunk.description.form.unwrap_or_default();
     let mut gather =
-        GatherOrder { is_conversion: true, ..rewrite::gather_order(manager, new_chunk.id, spec, limit) };
+        GatherOrder { is_conversion: !yields, ..rewrite::gather_order(manager, new_chunk.id, spec, limit) };
     if form.tier != 0 || spec.sources[0].form().tier_only {
         gather.wait_ms += 2000 * spec.length / dfs_bucket::BYTES_PER_SECOND_MIN;
     }

@@ -4,14 +4,13 @@
 use super::examined::Examined;
 use crate::chunks::compact::plan::is_sparse;
 use dfs_proto::ChunkId;
-use dfs_proto::limits::GATHER_SOURCES_MAX;
+use dfs_proto::limits::{GATHER_SOURCES_MAX, REWRITES_MIN};
 use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::v1::{ChunkState, ConversionStatus, Form};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Conversions at once that use no bucket, and those for each tier.
-const LOCAL_AT_ONCE: usize = 4;
+/// Conversions at once for each tier.
 pub const TIER_AT_ONCE: usize = 2;
 /// The most entries of each set. The scanner finds the overflow again.
 const QUEUED_MAX: usize = 1 << 16;
@@ -67,6 +66,8 @@ impl Class {
 pub struct Batch {
     pub class: Class,
     pub chunks: Vec<ChunkId>,
+    /// It runs beyond the first few, and so gives way to clients as a compaction does.
+    pub yields: bool,
 }
 
 /// Why a conversion failed. `cause` may name hosts, and is for admins.
@@ -91,6 +92,9 @@ pub struct Queue {
     pub damaged: BTreeSet<ChunkId>,
     waiting: BTreeMap<Class, BTreeMap<ChunkId, Waiting>>,
     running: BTreeMap<Option<u32>, usize>,
+    /// How many of those that use no bucket yield, and how many may run in all.
+    yielding: usize,
+    pub local_slots: usize,
     hurry_until: Duration,
     /// Without a bucket, and with one.
     status: [ConversionStatus; 2],
@@ -182,7 +186,7 @@ impl Queue {
         let delay = if now < self.hurry_until { delay.min(HURRIED_DELAY) } else { delay };
         let may_run = |class: &Class| {
             let running = self.running.get(&class.pool()).copied().unwrap_or(0);
-            let slots = class.pool().map_or(LOCAL_AT_ONCE, |_| TIER_AT_ONCE);
+            let slots = class.pool().map_or(self.local_slots.max(REWRITES_MIN), |_| TIER_AT_ONCE);
             running < slots && class.tiers().all(&is_reachable)
         };
 
@@ -209,17 +213,21 @@ impl Queue {
 
             let is_large_enough = is_full || 2 * bytes >= capacity;
             (is_large_enough || first.since + delay <= now)
-                .then_some((first.retry_at, Batch { class: *class, chunks }))
+                .then_some((first.retry_at, Batch { class: *class, chunks, yields: false }))
         });
 
-        let (_, batch) = batches.min_by_key(|(ready_at, _)| *ready_at)?;
-        *self.running.entry(batch.class.pool()).or_default() += 1;
+        let (_, mut batch) = batches.min_by_key(|(ready_at, _)| *ready_at)?;
+        let running = self.running.entry(batch.class.pool()).or_default();
+        batch.yields = batch.class.pool().is_none() && *running - self.yielding >= REWRITES_MIN;
+        *running += 1;
+        self.yielding += usize::from(batch.yields);
         Some(batch)
     }
 
     /// Ends a conversion of so many bytes.
     pub fn end(&mut self, batch: &Batch, result: Result<u64, Failure>, now: Duration) {
         self.running.entry(batch.class.pool()).and_modify(|running| *running -= 1);
+        self.yielding -= usize::from(batch.yields);
         for id in &batch.chunks {
             if result.is_ok() {
                 self.set_due(*id, &BTreeMap::new(), now);
@@ -320,6 +328,21 @@ mod tests {
     }
 
     #[test]
+    fn a_large_cluster_runs_more_conversions_and_these_yield() {
+        let mut queue = Queue { local_slots: 6, ..Queue::default() };
+        (0..30).for_each(|chunk| add(&mut queue, chunk, 0, 100));
+        let batches: Vec<_> =
+            std::iter::from_fn(|| queue.next_batch(DELAY, DELAY, 100, |_| true, |_| false)).collect();
+        assert_eq!(
+            batches.iter().map(|batch| batch.yields).collect::<Vec<_>>(),
+            [false, false, false, false, true, true]
+        );
+
+        queue.end(&batches[0], Ok(100), DELAY);
+        assert!(!queue.next_batch(DELAY, DELAY, 100, |_| true, |_| false).unwrap().yields);
+    }
+
+    #[test]
     fn a_slow_or_unreachable_tier_takes_no_other_slots() {
         let mut queue = Queue::default();
         let mut started = Vec::new();
@@ -331,7 +354,7 @@ mod tests {
         }
         assert_eq!(
             [0, 1, 2].map(|tier| started.iter().filter(|chunk| chunk.get() % 3 == tier).count()),
-            [LOCAL_AT_ONCE, TIER_AT_ONCE, 0]
+            [REWRITES_MIN, TIER_AT_ONCE, 0]
         );
     }
 }

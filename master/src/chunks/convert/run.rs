@@ -66,6 +66,9 @@ impl BackgroundJob for Converter {
 }
 
 fn take_batch(manager: &ChunkManager) -> Option<Batch> {
+    let slots = manager.nodes.rewrite_slots();
+    manager.conversions.queue().local_slots = slots;
+
     let next = |delay, is_excluded: &dyn Fn(ChunkId) -> bool| {
         manager.conversions.queue().next_batch(
             manager.now(),
@@ -141,7 +144,7 @@ async fn convert(manager: &ChunkManager, upkeep: &UpkeepStates, batch: &Batch) -
 
     let id = new_chunk.id;
     let limit = bandwidth_limit(manager, batch.class, &tiers);
-    let outcome = match build::build(manager, &new_chunk, &spec, limit).await {
+    let outcome = match build::build(manager, &new_chunk, &spec, limit, batch.yields).await {
         Ok(()) => {
             let is_committed = compact::commit(manager, new_chunk, &recipe.moves).await?;
             if is_committed { Ok(()) } else { Err(ConvertError::Outdated) }

@@ -15,6 +15,7 @@ pub use orders::OrderError;
 use super::placement::{self, Domain, Health, Holder};
 use crate::leader::clock_skew;
 use dfs_env::Clock;
+use dfs_proto::limits::{BUSY_DISKS_MAX, COPIES_MIN, REWRITES_MAX, REWRITES_MIN};
 use dfs_proto::limits::{NODE_DEAD_MS, NODE_SUSPECT_MS, RECORD_MAX};
 use dfs_proto::v1::{self, ErrorCode, Heartbeat, NodeRow, Order, OrderDone};
 use dfs_proto::{ByteLen, FeatureLevel, FsError, NodeId};
@@ -367,9 +368,22 @@ impl Nodes {
         replica.address.clone_from(&node.row.address);
         replica.host.clone_from(&node.row.host);
 
-        let dirs = node.heartbeat.iter().flat_map(|heartbeat| &heartbeat.dirs);
-        replica.disks = dirs.map(|dir| u32::from(!dir.failed)).sum();
+        replica.disks = node.heartbeat.as_ref().map_or(0, good_disks);
         node.health(now)
+    }
+
+    /// How many copies a daemon may receive at a time.
+    pub fn copy_slots(&self, node: NodeId) -> usize {
+        self.read_heartbeat(node, busy_disks).unwrap_or(0).max(COPIES_MIN)
+    }
+
+    /// How many compactions may run at a time, and how many conversions.
+    pub fn rewrite_slots(&self) -> usize {
+        let now = self.clock.boot();
+        let table = self.table();
+        let up = table.nodes.values().filter(|node| node.health(now) == Health::Up);
+        let disks: usize = up.filter_map(|node| node.heartbeat.as_ref()).map(busy_disks).sum();
+        (disks / 2).clamp(REWRITES_MIN, REWRITES_MAX)
     }
 
     /// Reads a daemon's last heartbeat, under the table's lock.
@@ -404,6 +418,15 @@ impl Node {
     fn domain(&self) -> Domain {
         Domain { host: self.row.host.clone(), rack: self.row.rack.clone() }
     }
+}
+
+fn good_disks(heartbeat: &Heartbeat) -> u32 {
+    heartbeat.dirs.iter().map(|dir| u32::from(!dir.failed)).sum()
+}
+
+/// The disks that background work keeps busy.
+fn busy_disks(heartbeat: &Heartbeat) -> usize {
+    (good_disks(heartbeat) as usize).min(BUSY_DISKS_MAX)
 }
 
 /// A duration in whole milliseconds.

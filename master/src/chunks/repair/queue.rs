@@ -4,7 +4,6 @@
 //! ordered to delete a replica that another job has just added.
 
 use super::plan::{ReplicaFault, Urgency};
-use dfs_proto::limits::COPIES_PER_NODE;
 use dfs_proto::{ChunkId, NodeId};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -265,8 +264,8 @@ impl Repairs {
         }
     }
 
-    pub(super) fn has_slot(&self, node: NodeId) -> bool {
-        self.inner().busy.get(&node).is_none_or(|copies| *copies < COPIES_PER_NODE)
+    pub(super) fn has_slot(&self, node: NodeId, slots: usize) -> bool {
+        self.inner().busy.get(&node).is_none_or(|copies| *copies < slots)
     }
 
     pub(super) fn begin(&self, node: NodeId) {
@@ -419,10 +418,10 @@ mod tests {
         repairs.forget(ChunkId(1));
         assert_eq!(repairs.first(), [ChunkId(2)]);
         repairs.begin(NodeId(7));
-        assert!(repairs.has_slot(NodeId(7)));
+        assert!(repairs.has_slot(NodeId(7), 2));
 
         repairs.begin(NodeId(7));
-        assert!(!repairs.has_slot(NodeId(7)));
+        assert!(!repairs.has_slot(NodeId(7), 2) && repairs.has_slot(NodeId(7), 3));
         repairs.end(ChunkId(1), NodeId(7), now, None);
         repairs.end(ChunkId(2), NodeId(7), now, Some(100));
         repairs.add(ChunkId(1), Urgency::UnderReplicated(0), now);

@@ -15,7 +15,7 @@ use crate::chunks::stripe::{Member, Stripe};
 use crate::chunks::task_queue::Task;
 use crate::leader::NotLeading;
 use crate::leader::job::{BackgroundJob, Progress};
-use dfs_proto::limits::{COPIES_PER_NODE, COPY_WAIT_MS, RECORD_MAX, SLOWEST_COPY};
+use dfs_proto::limits::{BUSY_DISKS_MAX, COPY_WAIT_MS, RECORD_MAX, SLOWEST_COPY};
 use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::v1::{self, ChunkState, ErrorCode, order, system};
 use dfs_proto::{ByteLen, ChunkId, NodeId};
@@ -28,7 +28,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The most steps carried out at once; how many of them are copies depends on the number of daemons.
-const STEPS_AT_ONCE: usize = 256;
+const STEPS_AT_ONCE: usize = 1024;
 /// A rebalancing move is queued only while the queue is shorter than this.
 const MOVES_MAX: usize = 64;
 /// The most batches of queued chunks that are examined in a row.
@@ -143,7 +143,10 @@ fn first_step<'a>(
     let repairs = &manager.repairs;
     let mut forgotten = false;
     let with_slots = |all: &[Candidate]| -> Vec<Candidate> {
-        all.iter().filter(|one| repairs.has_slot(one.node)).cloned().collect()
+        all.iter()
+            .filter(|one| repairs.has_slot(one.node, manager.nodes.copy_slots(one.node)))
+            .cloned()
+            .collect()
     };
 
     // Most steps need no list of all daemons.
@@ -247,9 +250,10 @@ fn sampled_step(manager: &ChunkManager, forecast: &Forecast, member: &Member) ->
                 return Step::Nothing;
             };
 
-            sample
-                .candidates
-                .retain(|one| manager.repairs.has_slot(one.node) && !chunk.nodes.contains(&one.node.get()));
+            sample.candidates.retain(|one| {
+                manager.repairs.has_slot(one.node, manager.nodes.copy_slots(one.node))
+                    && !chunk.nodes.contains(&one.node.get())
+            });
 
             if sample.suffices(chunk.wanted_replicas as usize) {
                 plan(manager, forecast, chunk, &subject, &sample.candidates)
@@ -371,7 +375,7 @@ pub fn is_disk_fault(error: &OrderError) -> bool {
 pub fn transfer_timeout(bytes: u64, limit: u64) -> Duration {
     let slowest = match limit {
         0 => SLOWEST_COPY,
-        limit => SLOWEST_COPY.min(limit / (2 * COPIES_PER_NODE as u64)).max(1),
+        limit => SLOWEST_COPY.min(limit / (2 * BUSY_DISKS_MAX as u64)).max(1),
     };
     Duration::from_millis(COPY_WAIT_MS) + Duration::from_secs(bytes / slowest)
 }
