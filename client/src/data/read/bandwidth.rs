@@ -20,6 +20,8 @@ const PATIENCE_MAX: Duration = Duration::from_secs(20);
 struct Estimate {
     /// Bytes in flight.
     in_flight: u64,
+    /// The bytes of all responses so far.
+    received: u64,
     /// Bytes per second. None: not measured yet.
     rate: Option<u64>,
 }
@@ -32,8 +34,7 @@ pub(crate) struct Bandwidth(Mutex<Estimate>);
 pub(crate) struct UnderWay<'a> {
     bandwidth: &'a Bandwidth,
     bytes: u64,
-    /// These bytes plus all that were already in flight.
-    all: u64,
+    received_before: u64,
 }
 
 impl Bandwidth {
@@ -44,7 +45,7 @@ impl Bandwidth {
     pub(crate) fn begin_request(&self, bytes: u64) -> UnderWay<'_> {
         let mut inner = self.lock();
         inner.in_flight += bytes;
-        UnderWay { bandwidth: self, bytes, all: inner.in_flight }
+        UnderWay { bandwidth: self, bytes, received_before: inner.received }
     }
 
     /// Halves the estimate after a time-out: the link may have become too slow for any response to measure
@@ -61,6 +62,11 @@ impl Bandwidth {
         Duration::from_millis(2 * 1000 * all / inner.rate.unwrap_or(FIRST)).min(PATIENCE_MAX)
     }
 
+    /// The bytes that the link carries in a second.
+    pub(crate) fn rate(&self) -> u64 {
+        self.lock().rate.unwrap_or(FIRST)
+    }
+
     /// The readahead limit: one second of bandwidth plus one block, minus the bytes in flight.
     pub(crate) fn ahead(&self) -> u64 {
         let inner = self.lock();
@@ -72,11 +78,13 @@ impl UnderWay<'_> {
     /// Updates the estimate from a response of `bytes` bytes.
     pub(crate) fn record_reply(&self, bytes: usize, took: Duration) {
         let is_long = bytes >= LONG;
-        // Everything that was in flight shared the link with this response.
-        let record_reply = if is_long { self.all } else { bytes as u64 };
-        let shown = u128::from(record_reply) * 1_000_000 / took.as_micros().max(1);
-        let shown = u64::try_from(shown).unwrap_or(u64::MAX).max(SLOWEST);
         let mut inner = self.bandwidth.lock();
+        inner.received += bytes as u64;
+
+        // Everything that has arrived meanwhile shared the link with this response.
+        let carried = if is_long { inner.received - self.received_before } else { bytes as u64 };
+        let shown = u128::from(carried) * 1_000_000 / took.as_micros().max(1);
+        let shown = u64::try_from(shown).unwrap_or(u64::MAX).max(SLOWEST);
         if is_long {
             // One daemon may be slow by itself, so each response lowers the estimate by half at most.
             inner.rate = Some(inner.rate.map_or(shown, |rate| shown.max(rate / 2)));
@@ -111,6 +119,14 @@ mod tests {
         drop((first, second));
         assert_eq!(bandwidth.ahead(), 2 * BLOCK);
         assert_eq!(bandwidth.patience(1 << 20), 2 * SECOND);
+    }
+
+    #[test]
+    fn a_response_that_overtakes_others_does_not_inflate_the_estimate() {
+        let bandwidth = Bandwidth::default();
+        let _others = bandwidth.begin_request(10 * BLOCK);
+        bandwidth.begin_request(BLOCK).record_reply(1 << 20, SECOND / 5);
+        assert_eq!(bandwidth.rate(), 5 * BLOCK);
     }
 
     #[test]
@@ -150,6 +166,6 @@ mod tests {
         assert_eq!(bandwidth.patience(1 << 20), PATIENCE_MAX);
         // The first fast response restores the estimate.
         bandwidth.begin_request(BLOCK).record_reply(1 << 20, SECOND / 10);
-        assert!(bandwidth.patience(1 << 20) < SECOND);
+        assert_eq!(bandwidth.rate(), 10 * BLOCK);
     }
 }

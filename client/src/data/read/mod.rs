@@ -9,6 +9,7 @@
 //! Sequential reads fetch up to a 1 MiB block of the file, so a read within one block is a slice of the
 //! network buffer and needs no copy. Random reads fetch only the requested range.
 
+mod ahead;
 pub(crate) mod bandwidth;
 pub mod block_cache;
 pub(crate) mod chunk_locations;
@@ -30,9 +31,9 @@ pub use readahead::ReadState;
 pub use short_circuit::ShortCircuitReads;
 
 use super::{DataConfig, replacement};
-use crate::ClientConfig;
 use crate::leases::Leases;
 use crate::master::Master;
+use ahead::strides::Records;
 use block_cache::{BlockCache, Run};
 use bytes::{Bytes, BytesMut};
 use chunk_locations::{ChunkLocations, ChunkRef};
@@ -49,7 +50,7 @@ use fetch::Fetcher;
 use futures::StreamExt;
 use layout::{LayoutTicket, Layouts, Segment};
 use layout_prefetch::LayoutPrefetch;
-use readahead::{BLOCK, Limits, Plan, WINDOW, WholeFiles};
+use readahead::{BLOCK, Plan, WholeFiles};
 use replica_selection::Peers;
 use single_flight::{Flight, SingleFlight, Ticket};
 use small_file_readahead::{SmallFileReadahead, Wide};
@@ -62,12 +63,6 @@ use tokio::runtime::Handle;
 
 /// Pass this as the version if the data need not match the version of the attributes.
 pub const ANY_VERSION: u64 = u64::MAX;
-/// The least that stays cached behind a sequential reader, whose requests may arrive out of order.
-const KEPT_BEHIND: u64 = 4 * BLOCK;
-/// The disks that the usual readahead window keeps busy.
-const DISKS_OF_WINDOW: u64 = 3;
-/// Readahead may always have this many bytes in flight.
-const IN_FLIGHT_MIN: u64 = 64 << 20;
 /// Committed records up to this length go into every cache, because small files are often read soon after.
 const WRITTEN_KEPT_MAX: usize = 128 << 10;
 /// Parts of one read that are fetched at the same time.
@@ -79,8 +74,6 @@ const SCATTERED: u32 = 64;
 const LAYOUT_ANSWERS_MAX: usize = 1024;
 /// How many times a read refetches the layout when its data has moved.
 const LAYOUTS_MAX: usize = 3;
-/// How long a read waits for slices that only its readahead needs.
-const EXTENSION_WAIT: std::time::Duration = std::time::Duration::from_millis(250);
 
 /// The read path: its caches, predictors and I/O.
 pub(crate) struct Reader {
@@ -234,34 +227,6 @@ impl Reader {
         if bytes.len() <= WRITTEN_KEPT_MAX || self.blocks.replaces_page_cache() {
             self.blocks.put(chunk, &Run { start: offset, bytes });
         }
-    }
-
-    /// The readahead limit for one open file. That data must still be in the cache when it is read.
-    fn ahead_memory(&self) -> u64 {
-        if self.blocks.keeps(BLOCK) { self.blocks.size().capacity / 4 } else { 0 }
-    }
-
-    /// The most readahead for one stream.
-    fn window_max(&self) -> u64 {
-        if self.ahead_max != ClientConfig::READAHEAD_AUTO {
-            return self.ahead_max;
-        }
-        WINDOW * (1 + self.locations.disk_count().saturating_sub(DISKS_OF_WINDOW))
-    }
-
-    fn ahead_limits(&self) -> Limits {
-        Limits {
-            stream: if self.ahead_max == ClientConfig::READAHEAD_AUTO { WINDOW } else { self.ahead_max },
-            waiting_stream: self.window_max(),
-            file: self.ahead_memory(),
-            fetchable: self.peers().bandwidth.ahead().min(self.room_in_flight()),
-        }
-    }
-
-    /// How much more readahead may be in flight.
-    fn room_in_flight(&self) -> u64 {
-        let limit = IN_FLIGHT_MIN.max(self.window_max().min(self.ahead_memory()));
-        limit.saturating_sub(self.single_flight.bytes_in_flight())
     }
 
     pub(crate) fn committed(&self, ino: InodeNo, slices: &[CommitSlice], version: Option<u64>) {
@@ -435,15 +400,16 @@ impl Reader {
             self.drop_behind(ino, &plan.ahead);
         }
 
-        let pattern = match (plan.sequential, exceeds_cache) {
+        let pattern = match (plan.sequential, exceeds_cache && plan.records.is_none()) {
             (true, _) => Pattern::Sequential,
             (false, false) => Pattern::Random,
             (false, true) => Pattern::Scattered,
         };
 
         let version = attr.version;
-        if !plan.ahead.is_empty() {
-            self.extend_layout(ino, &range, &plan.ahead, version).await;
+        let ahead = plan.records.map_or_else(|| plan.ahead.clone(), Records::span);
+        if !ahead.is_empty() {
+            self.extend_layout(ino, &range, &ahead, version).await;
         }
 
         let mut result = {
@@ -466,6 +432,7 @@ impl Reader {
                 Err(error) if error.code == ErrorCode::ErrorNoChunk => {
                     self.forget_layout(ino);
                     plan.ahead = 0..0;
+                    plan.records = None;
                     result = self.read_once(ino, range.clone(), version, pattern, &plan).await;
                 }
                 _ => return result,
@@ -478,16 +445,6 @@ impl Reader {
         })
     }
 
-    /// Caches the slices of a readahead range, if those of the read are cached. Readahead skips all others.
-    async fn extend_layout(&self, ino: InodeNo, read: &Range<u64>, ahead: &Range<u64>, version: u64) {
-        let knows = |to| self.layouts.knows(ino, read.start, to, 0);
-        if knows(read.end) && !knows(ahead.end) {
-            let from = if knows(ahead.start) { ahead.start } else { read.end };
-            let extension = Box::pin(self.segments(ino, from, ahead.end, version, true));
-            let _fails_when_read = tokio::time::timeout(EXTENSION_WAIT, extension).await;
-        }
-    }
-
     async fn read_once(
         &self,
         ino: InodeNo,
@@ -497,7 +454,8 @@ impl Reader {
         plan: &Plan,
     ) -> FsResult<Bytes> {
         let Range { start: offset, end } = range;
-        let (segments, end) = self.segments(ino, offset, end, version, plan.sequential).await?;
+        let (segments, end) =
+            self.segments(ino, offset, end, version, plan.sequential || plan.records.is_some()).await?;
 
         let whole = plan.sequential && self.blocks.keeps(BLOCK);
         let single = match &segments[..] {
@@ -516,8 +474,8 @@ impl Reader {
             if local.is_none() && pattern == Pattern::Scattered && part.envelope.is_none() {
                 return self.read_uncached(&part).await;
             }
-            let ticket = local.map_or_else(|| self.start_fetch(&part), Ticket::Local);
-            self.read_ahead(ino, plan.ahead.clone());
+            let ticket = local.map_or_else(|| self.start_planned(&part, plan), Ticket::Local);
+            self.read_ahead(ino, plan);
             return self.finish(&part, ticket).await;
         }
 
@@ -563,7 +521,7 @@ impl Reader {
             }
         }
 
-        self.read_ahead(ino, plan.ahead.clone());
+        self.read_ahead(ino, plan);
         let mut fetched = futures::stream::iter(places)
             .map(|(at, part)| async move {
                 let ticket = self.begin(&part);
@@ -612,6 +570,15 @@ impl Reader {
         self.cached(part).map_or_else(|| self.start_fetch(part), Ticket::Local)
     }
 
+    /// As [`Reader::start_fetch`], but a strided reader gets no neighbouring data.
+    fn start_planned(&self, part: &Part, plan: &Plan) -> Ticket {
+        if plan.records.is_some() && part.units().is_none() {
+            self.start_own_fetch(part)
+        } else {
+            self.start_fetch(part)
+        }
+    }
+
     /// Starts a fetch for a part, or joins one in flight.
     fn start_fetch(&self, part: &Part) -> Ticket {
         if let Some(units) = part.units() {
@@ -632,7 +599,12 @@ impl Reader {
             }
             return ticket;
         }
+        self.start_own_fetch(part)
+    }
 
+    fn start_own_fetch(&self, part: &Part) -> Ticket {
+        let Part { place, fetch_from: from, fetch_len: len, .. } = *part;
+        let covers = (part.from, part.len);
         let fetcher = Arc::clone(&self.fetcher);
         let blocks = Arc::clone(&self.blocks);
         self.single_flight.join(&self.handle, place.chunk, covers, (from, len), move || async move {
@@ -733,52 +705,6 @@ impl Reader {
         }
 
         Ok(data.freeze())
-    }
-
-    /// Evicts as much behind a sequential reader as it fetches ahead. A file that far exceeds the cache
-    /// would only displace other data.
-    fn drop_behind(&self, ino: InodeNo, ahead: &Range<u64>) {
-        let distance = 2 * self.window_max().min(self.ahead_memory()) + KEPT_BEHIND;
-        let [from, to] = [ahead.start, ahead.end].map(|at| at.saturating_sub(distance));
-        if from >= to {
-            return;
-        }
-        for slice in
-            self.layouts.get(ino, from, to, 0).into_iter().flatten().filter_map(|segment| segment.slice)
-        {
-            parts(ino, &slice, from..to)
-                .for_each(|part| self.blocks.evict(part.place.chunk, part.cache_offset()));
-        }
-    }
-
-    /// Readahead from such a bucket would delay the reads that programs wait for. The daemons keep its link
-    /// busy themselves.
-    fn is_behind_congested_link(&self, chunk: ChunkId) -> bool {
-        self.peers().tier_downloads.is_congested()
-            && self.locations.cached(chunk).and_then(|access| access.form).is_some_and(|form| form.tier_only)
-    }
-
-    /// Starts fetches for a range that will be read soon. Errors surface when the range is read.
-    fn read_ahead(&self, ino: InodeNo, range: Range<u64>) {
-        if range.is_empty() {
-            return;
-        }
-        let Some(segments) = self.layouts.get(ino, range.start, range.end, 0) else {
-            return;
-        };
-
-        for segment in segments {
-            let Some(slice) = segment.slice else { continue };
-            if self.is_behind_congested_link(ChunkId(slice.chunk)) {
-                continue;
-            }
-
-            for part in parts(ino, &slice, segment.offset..segment.offset + segment.length) {
-                if !self.blocks.has(part.place.chunk, part.cache_offset(), part.len) {
-                    drop(self.start_fetch(&part));
-                }
-            }
-        }
     }
 }
 

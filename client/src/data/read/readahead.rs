@@ -12,6 +12,7 @@
 //! A window exceeds [`WINDOW`] only while the program waits for the cluster. Otherwise it would fill the cache
 //! with data that is read much later.
 
+use super::ahead::strides::{Records, Strides};
 use parking_lot::Mutex;
 use std::ops::Range;
 use std::sync::atomic::AtomicU8;
@@ -47,6 +48,7 @@ struct Streams {
     reads: u64,
     /// By how much waits have widened the windows.
     widening: u64,
+    strides: Strides,
 }
 
 #[derive(Debug, Default)]
@@ -110,6 +112,8 @@ pub struct Plan {
     pub fetch: Range<u64>,
     /// What to fetch ahead; may be empty.
     pub ahead: Range<u64>,
+    /// The same for a reader that skips records.
+    pub records: Option<Records>,
 }
 
 impl ReadState {
@@ -146,18 +150,22 @@ impl ReadState {
         streams.widening = widening.saturating_sub((read.end - read.start) / WIDENING);
         let most = (limits.stream + widening).min(streams.share_of(limits.file));
 
+        // Streams that are read in turn keep their distance too.
+        let is_contiguous = known.is_some() && read.start == streams.all[index].next;
+        let records = if is_contiguous { None } else { streams.strides.plan(&read, size, limits) };
+
         let stream = &mut streams.all[index];
-        let is_contiguous = known.is_some() && read.start == stream.next;
         let is_lone_range = read.start > 0 && stream.bounds.as_ref() == Some(&read);
-        let plan = if (stream.is_confirmed || is_contiguous) && !is_lone_range {
+        let plan = if (stream.is_confirmed || is_contiguous) && !is_lone_range && records.is_none() {
             Plan {
                 sequential: true,
                 fetch: stream.fetch_for(&read),
                 ahead: stream.ahead_of(&read, size, most, limits.fetchable),
+                records: None,
             }
         } else {
             stream.fetch = read.clone();
-            Plan { sequential: false, fetch: read.clone(), ahead: 0..0 }
+            Plan { sequential: false, fetch: read.clone(), ahead: 0..0, records }
         };
 
         stream.is_confirmed |= known.is_some();
@@ -387,8 +395,9 @@ mod tests {
     fn one_nearby_read_is_chance_and_two_are_a_stride() {
         let whole_files = WholeFiles::default();
         let mut file = File::open(&whole_files, 100 * MIB);
-        let plans = [5000, 5010, 900, 910, 920].map(|page| file.read(page << 12, 4 * KIB).sequential);
-        assert_eq!(plans, [false, false, false, false, true]);
+        let plans = [5000, 5010, 900, 910, 920, 100, 105, 110].map(|page| file.read(page << 12, 4 * KIB));
+        assert_eq!(plans.iter().position(|plan| plan.records.is_some()), Some(4));
+        assert_eq!(plans.iter().position(|plan| plan.sequential), Some(7), "short gaps are fetched too");
     }
 
     #[test]
