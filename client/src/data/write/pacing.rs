@@ -107,7 +107,13 @@ impl Pace {
     /// Whether a recent sync has shown that the chunk is slower than `rate`.
     #[must_use]
     pub fn is_slower_than(&self, rate: u64, now: Duration) -> bool {
-        now < self.is_slow_until && self.rate.is_some_and(|own| own < rate)
+        self.is_slow(now) && self.rate.is_some_and(|own| own < rate)
+    }
+
+    /// Whether a recent sync has waited in long queues.
+    #[must_use]
+    pub fn is_slow(&self, now: Duration) -> bool {
+        now < self.is_slow_until
     }
 }
 

@@ -480,17 +480,22 @@ impl Core {
     }
 
     /// Abandons stalled chunks. A daemon that replies for other chunks is alive but busy, and reports stalls
-    /// itself. It gets a longer, but still bounded, time-out.
+    /// itself. It gets a longer, but still bounded, time-out. So does any daemon while other chunks make slow
+    /// progress: TCP can starve one flow on a full link for seconds.
     pub(super) fn check_chunks(&mut self, now: Duration) {
         let mut late = Vec::new();
         for (id, chunk) in self.chunks.iter().filter(|(_, chunk)| chunk.is_waiting()) {
-            let failures = self.pools.get(&chunk.policy).map_or(0, |pool| pool.failures);
+            let pool = self.pools.get(&chunk.policy);
+            let failures = pool.map_or(0, |pool| pool.failures);
             let patience = chunk.patience(self.settings.append_progress, failures);
             let owing = chunk.owing();
             let last_ack = owing.iter().map(|replica| self.last_ack_at.get(&replica.address).copied());
             let last_ack = last_ack.min().flatten().unwrap_or_default();
             let silence = now.saturating_sub(chunk.progress_at.max(last_ack));
-            if silence > patience || now.saturating_sub(chunk.progress_at) > patience * BUSY_FACTOR {
+            let is_starved = || pool.is_some_and(|pool| pool.is_congested(&self.chunks, now));
+            if (silence > patience && !is_starved())
+                || now.saturating_sub(chunk.progress_at) > patience * BUSY_FACTOR
+            {
                 late.push((*id, owing.into_iter().map(|replica| NodeId(replica.node)).collect::<Vec<_>>()));
             }
         }

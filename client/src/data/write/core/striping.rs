@@ -26,6 +26,8 @@ const MEMORY_PER_STRIPE: u64 = 4 << 20;
 const RATE_PER_STRIPE: u64 = 3 << 19;
 /// A stripe that is this many times slower than the mean gets no long records.
 const LAG_FACTOR: u64 = 3;
+/// A pool that has stored nothing for this long makes no progress.
+const PROGRESS_WAIT: Duration = Duration::from_secs(2);
 
 /// The record that needs a chunk.
 #[derive(Clone, Copy)]
@@ -145,6 +147,12 @@ impl Pool {
         chunks: &'c HashMap<ChunkId, OpenChunk>,
     ) -> impl Iterator<Item = &'c OpenChunk> {
         self.open.iter().filter_map(|id| chunks.get(id))
+    }
+
+    /// Whether its stripes are storing data, but behind long queues.
+    pub(super) fn is_congested(&self, chunks: &HashMap<ChunkId, OpenChunk>, now: Duration) -> bool {
+        let slow = self.open_in(chunks).filter(|chunk| chunk.pace.is_slow(now)).count();
+        slow > 1 && now.saturating_sub(self.stored_at) < PROGRESS_WAIT
     }
 
     /// The rate below which a chunk would set the pace of all. Some stripe is always faster.
