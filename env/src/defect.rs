@@ -74,14 +74,17 @@ pub enum Defect {
     StickyBitIgnored,
     /// A client judges a directory by its mode alone before it changes an entry asynchronously.
     AclIgnored,
+    /// The leader grants a range that another session's range lease has.
+    RangesOverlap,
 }
 
 impl Defect {
     /// All of them.
-    pub const ALL: [Self; 34] = [
+    pub const ALL: [Self; 35] = [
         Self::LateInvalidation,
         Self::NoGrace,
         Self::GrantedTwice,
+        Self::RangesOverlap,
         Self::AckBeforeSync,
         Self::EpochUnchecked,
         Self::HistoryUnchecked,

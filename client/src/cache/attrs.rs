@@ -11,11 +11,15 @@ use std::time::Duration;
 impl Cache {
     /// Caches the attributes from a query response.
     pub fn put_attr(&self, ticket: &Ticket, attr: &Attr) {
+        if attr.is_merged {
+            return;
+        }
+
         let ino = InodeNo(attr.ino);
         // A lookup or listing does not wait for a resize, whose cache entry may have been evicted.
         let term = self.term_of(ticket, ino).filter(|_| !self.leases.predates_resize(ino, attr.version));
         // The master saw this version under the lease, whether or not it is cached.
-        self.seen(attr, term);
+        self.seen(attr, term.or_else(|| self.leases.range_tenure_at(ino, ticket.seen?)));
 
         let shard = self.attr_shard(ino);
         if self.ahead.of(ino) > 0 {

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 impl HeldLease {
     /// Whether the client keeps other clients out until its buffered data is committed.
     fn protects_writes(&self) -> bool {
-        self.kind == Kind::Write && !self.is_revoked
+        self.kind == Kind::Write && !self.is_revoked && !self.is_partial
     }
 }
 

@@ -16,6 +16,7 @@
 mod deferral;
 mod loss;
 mod pin;
+mod ranges;
 mod reader_slice;
 mod stale_pages;
 mod takeover;
@@ -23,11 +24,12 @@ mod time_slice;
 mod window;
 
 use dfs_env::Clock;
-use dfs_proto::v1::LeaseKind;
+use dfs_proto::v1::{ByteRange, LeaseKind, RangeLease};
 use dfs_proto::{InodeNo, limits};
 use lru::LruCache;
 use parking_lot::{Mutex, MutexGuard};
 pub use pin::LeasePin;
+pub(crate) use ranges::{Coverage, Kept, Ranges};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -133,6 +135,10 @@ struct HeldLease {
     nesting: u32,
     /// It must be returned without waiting for the flush.
     is_revoked: bool,
+    /// It is a range lease (`ranges.rs`).
+    is_partial: bool,
+    /// A recall needs all of it.
+    must_not_split: bool,
 }
 
 impl HeldLease {
@@ -154,6 +160,8 @@ impl HeldLease {
             has_kernel_writes: false,
             is_unshared: false,
             is_revoked: false,
+            is_partial: false,
+            must_not_split: false,
             was_renamed: false,
             nesting: 0,
         }
@@ -161,7 +169,7 @@ impl HeldLease {
 
     /// Whether this lease covers data cached in `term`.
     fn covers_term(&self, term: LeaseTerm) -> bool {
-        self.returning_to != Some(None) && self.term == term
+        self.returning_to != Some(None) && !self.is_partial && self.term == term
     }
 
     fn begin_return(&mut self, keep: Option<Kind>) {
@@ -175,10 +183,12 @@ impl HeldLease {
 pub struct Unclean;
 
 /// The inodes whose leases a hello reclaims.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq)]
 pub struct Asserted {
     pub read: Vec<u64>,
     pub write: Vec<u64>,
+    /// Those of `write` that are range leases.
+    pub ranges: Vec<RangeLease>,
 }
 
 /// The leases that this client holds, sharded by inode.
@@ -197,6 +207,7 @@ pub struct Leases {
     /// Those of `lost` whose data was written under a lock that is lost too. It is locked after `lost`.
     lost_with_lock: Mutex<HashSet<InodeNo>>,
     stale_pages: stale_pages::StalePages,
+    ranges: ranges::RangeTable,
     /// A reserved lease was used, or a pin has ended.
     used: Notify,
     write_granted: Notify,
@@ -219,6 +230,7 @@ impl Leases {
             lost_with_lock: Mutex::default(),
             lost_count: AtomicUsize::new(0),
             stale_pages: stale_pages::StalePages::default(),
+            ranges: ranges::RangeTable::default(),
             used: Notify::new(),
             write_granted: Notify::new(),
             walk_pauses_from: AtomicU64::new(0),
@@ -247,17 +259,26 @@ impl Leases {
     /// Records a lease granted with an answer that the master read at `since`. Returns a lease to evict, if
     /// there are too many.
     pub fn granted(&self, ino: InodeNo, kind: Kind, grant: u64, since: Seen) -> Option<(InodeNo, Kind)> {
+        self.granted_in(ino, kind, None, grant, since)
+    }
+
+    /// The same for a lease that may be limited to `ranges`.
+    pub fn granted_in(
+        &self,
+        ino: InodeNo,
+        kind: Kind,
+        ranges: Option<&[ByteRange]>,
+        grant: u64,
+        since: Seen,
+    ) -> Option<(InodeNo, Kind)> {
         let term = LeaseTerm(self.next_term.fetch_add(1, Ordering::Relaxed));
         let mut shard = self.shard(ino);
-        match shard.get_mut(&ino) {
-            // A new grant continues the term, so the cached data stays valid.
-            Some(held) => {
-                held.kind = kind;
-                held.grant = grant;
-                held.slice.take_if(|slice| kind == Kind::Write && slice.is_for_reader());
-            }
-            None => drop(shard.put(ino, HeldLease::new(kind, grant, since, term))),
-        }
+        // A new grant continues the term, so the cached data stays valid.
+        let held = shard.get_or_insert_mut(ino, || HeldLease::new(kind, grant, since, term));
+        held.kind = kind;
+        held.grant = grant;
+        held.slice.take_if(|slice| kind == Kind::Write && slice.is_for_reader());
+        self.ranges.granted(ino, held, ranges, since);
 
         if kind == Kind::Write {
             self.write_granted.notify_waiters();
@@ -280,7 +301,7 @@ impl Leases {
 
     /// The inode's lease, if cached data may be used under it now.
     fn valid_lease(&self, ino: InodeNo) -> Option<HeldLease> {
-        let held = self.shard(ino).get(&ino).copied().filter(|held| held.returning_to != Some(None))?;
+        let held = self.shard(ino).get(&ino).copied().filter(|held| held.covers_term(held.term))?;
         (!self.left().is_zero()).then_some(held)
     }
 
@@ -399,7 +420,7 @@ impl Leases {
     #[must_use]
     pub fn kind(&self, ino: InodeNo) -> Option<Kind> {
         let held = self.shard(ino).peek(&ino).copied()?;
-        if held.returning_to.is_none() { Some(held.kind) } else { None }
+        if held.returning_to.is_none() && !held.is_partial { Some(held.kind) } else { None }
     }
 
     /// Takes the write lease on an inode that this client is about to create with a reserved number, on this
@@ -468,7 +489,7 @@ impl Leases {
     /// `act` runs. `act` must not access the lease table.
     pub fn writing<T>(&self, ino: InodeNo, term: Option<LeaseTerm>, act: impl FnOnce() -> T) -> Option<T> {
         let mut shard = self.shard(ino);
-        let held = shard.get_mut(&ino).filter(|_| self.lost_at(ino).is_none())?;
+        let held = shard.get_mut(&ino).filter(|held| !held.is_partial && self.lost_at(ino).is_none())?;
         let is_other_term = term.is_some_and(|term| term != held.term);
         if is_other_term || held.kind != Kind::Write || held.returning_to.is_some() || self.left().is_zero() {
             return None;
@@ -493,7 +514,7 @@ impl Leases {
         act: impl FnOnce() -> T,
     ) -> Option<T> {
         let mut shard = self.shard(ino);
-        let held = shard.get_mut(&ino).filter(|_| self.lost_at(ino).is_none())?;
+        let held = shard.get_mut(&ino).filter(|held| !held.is_partial && self.lost_at(ino).is_none())?;
         if checked != Some(held.term) && self.stale_pages.need_check(ino, held.term) {
             return None;
         }
@@ -538,7 +559,7 @@ impl Leases {
     /// until the lease is gone.
     #[must_use]
     pub fn tenure(&self, ino: InodeNo) -> Option<LeaseTerm> {
-        self.shard(ino).peek(&ino).map(|held| held.term)
+        self.shard(ino).peek(&ino).filter(|held| !held.is_partial).map(|held| held.term)
     }
 
     /// Records a recall and returns the kind that is held. `Err(Some)`: nothing is held under this grant,
@@ -573,7 +594,13 @@ impl Leases {
         let mut shard = self.shard(ino);
         if shard.peek(&ino).is_some_and(|held| held.returning_to.is_none() && held.deferred_recall.is_none())
         {
-            shard.pop(&ino);
+            self.remove(&mut shard, ino);
+        }
+    }
+
+    fn remove(&self, shard: &mut LruCache<InodeNo, HeldLease>, ino: InodeNo) {
+        if let Some(mut held) = shard.pop(&ino) {
+            self.ranges.set(ino, &mut held, None);
         }
     }
 
@@ -619,29 +646,35 @@ impl Leases {
         }
 
         let grant = held.grant;
-        match keep {
+        match keep.filter(|_| !held.is_partial) {
             Some(kind) => {
                 held.was_downgraded |= kind < held.kind;
                 held.kind = held.kind.min(kind);
                 held.returning_to = None;
+                held.must_not_split = false;
             }
-            None => drop(shard.pop(&ino)),
+            None => self.remove(&mut shard, ino),
         }
         Ok(Some(grant))
     }
 
     /// Downgrades a write lease that no caller waits for to a read lease, if it is `clean`. `clean` must not
-    /// access the lease table. Returns the grant number for the master.
+    /// access the lease table. Returns the grant number for the master. A range lease ends, here and there.
     pub fn downgrade_if_clean(&self, ino: InodeNo, clean: impl FnOnce() -> bool) -> Option<u64> {
         let mut shard = self.shard(ino);
         let held = shard.peek_mut(&ino)?;
         if held.kind != Kind::Write || held.returning_to.is_some() || held.reserved || !clean() {
             return None;
         }
+
+        let grant = held.grant;
         held.kind = Kind::Read;
         held.is_unshared = false;
         held.slice = None;
-        Some(held.grant)
+        if held.is_partial {
+            self.remove(&mut shard, ino);
+        }
+        Some(grant)
     }
 
     /// The leases to reclaim on a new stream. Their grant numbers are 0 from here on.
@@ -656,6 +689,7 @@ impl Leases {
                     Kind::Read => asserted.read.push(ino.get()),
                     Kind::Write => asserted.write.push(ino.get()),
                 }
+                asserted.ranges.extend(held.is_partial.then(|| self.ranges.to_proto(*ino)));
             }
         }
         asserted
@@ -685,6 +719,7 @@ impl Leases {
             drop(lost);
             shard.clear();
         }
+        self.ranges.clear();
 
         held
     }

@@ -32,7 +32,7 @@ impl Leases {
     /// None: there is no lease, or its return has begun.
     pub(crate) fn pin(self: &Arc<Self>, ino: InodeNo) -> Option<LeasePin> {
         let mut shard = self.shard(ino);
-        let held = shard.peek_mut(&ino).filter(|held| held.returning_to != Some(None))?;
+        let held = shard.peek_mut(&ino).filter(|held| held.covers_term(held.term))?;
         held.pins = held.pins.checked_add(1)?;
         Some(LeasePin { leases: Arc::clone(self), ino, term: held.term })
     }

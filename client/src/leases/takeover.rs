@@ -5,7 +5,7 @@ use dfs_proto::{InodeNo, takeover};
 use std::sync::atomic::Ordering;
 
 impl Leases {
-    /// All leases. None: one is being returned, so an invalidation of the kernel's caches may be half done.
+    /// All leases that cover caches. None: one is being returned, so an invalidation of the kernel's caches may be half done.
     pub(crate) fn snapshot(&self) -> Option<takeover::Leases> {
         let deadline_ms = self.deadline.load(Ordering::SeqCst);
         let mut saved = takeover::Leases { deadline_ms, ..takeover::Leases::default() };
@@ -14,8 +14,10 @@ impl Leases {
                 if held.returning_to.is_some() || held.deferred_recall.is_some() {
                     return None;
                 }
-                saved.inos.push(ino.get());
-                saved.versions.push(held.version);
+                if !held.is_partial {
+                    saved.inos.push(ino.get());
+                    saved.versions.push(held.version);
+                }
             }
         }
         Some(saved)

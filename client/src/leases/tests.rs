@@ -172,7 +172,7 @@ fn what_is_held_is_asserted_and_the_least_used_is_given_back() {
 
     let mut asserted = leases.assert(SEEN);
     asserted.read.sort_unstable();
-    assert_eq!(asserted, Asserted { read: vec![ino(1).get(), ino(3).get()], write: Vec::new() });
+    assert_eq!(asserted, Asserted { read: vec![ino(1).get(), ino(3).get()], ..Asserted::default() });
     assert_eq!(leases.recalled(ino(1), 0, None), Ok(Kind::Read));
     assert_eq!(leases.shed(1), [(ino(3), Kind::Read)]);
     assert!(leases.shed(10).is_empty(), "both are being given up");

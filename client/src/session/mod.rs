@@ -30,7 +30,7 @@ mod takeover;
 
 pub use crate::async_meta::ordered_queue::QueuePosition;
 use crate::async_meta::tracker::Barrier;
-use crate::leases::{Kind, LeaseTerm, Leases, Unclean};
+use crate::leases::{Kind, LeaseTerm, Leases, Ranges, Unclean};
 use crate::{ClientConfig, Defaults, Master};
 pub(crate) use async_meta::submit::check_version_kept;
 pub use async_meta::submit::{FailedOp, PendingOp};
@@ -279,6 +279,27 @@ impl Session {
     /// frame informs the master.
     pub fn downgrade_if_clean(&self, ino: InodeNo, clean: impl FnOnce() -> bool) {
         self.shared.state().downgrade_if_clean(ino, clean);
+    }
+
+    /// Keeps a range lease on what is `buffered`, in place of a lease that is being returned. False: it must be
+    /// returned.
+    pub(crate) fn split(
+        &self,
+        ino: InodeNo,
+        term: LeaseTerm,
+        buffered: impl FnOnce() -> Option<Ranges>,
+    ) -> bool {
+        let is_split = self.shared.state().split(ino, term, buffered);
+        self.shared.wake();
+        is_split
+    }
+
+    /// Gives up the ranges of a range lease in which nothing is `buffered`. The next frame informs the master.
+    pub(crate) fn shrink(&self, ino: InodeNo, buffered: impl FnOnce() -> Ranges) {
+        let mut state = self.shared.state();
+        if let Some(kept) = state.leasing.leases.shrink(ino, buffered) {
+            state.leasing.keep_ranges(ino, kept);
+        }
     }
 
     /// Replies to a getattr callback.
@@ -611,7 +632,9 @@ impl Master for Session {
         commit: v1::Commit,
         last_for: &[QueuePosition],
     ) -> FsResult<answer::Body> {
-        Self::commit(self, cred, commit, last_for).await.result
+        // The lease may be whole again when the commit arrives.
+        let merges_mtime = self.leases().has_ranges(InodeNo(commit.ino));
+        Self::commit(self, cred, v1::Commit { merges_mtime, ..commit }, last_for).await.result
     }
 
     fn followed(&self, _: InodeNo, place: QueuePosition, committed: FsResult<Option<v1::Attr>>) {

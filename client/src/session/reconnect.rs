@@ -162,6 +162,7 @@ impl SessionState {
             takes_leases: true,
             read_leases: held.read,
             write_leases: held.write,
+            range_leases: held.ranges,
             window: Some(self.leasing.leases.window.get()),
             predecessor,
         }

@@ -22,7 +22,7 @@ use super::state::SessionState;
 use crate::async_meta::ordered_queue::QueuePosition;
 use crate::async_meta::tracker::Barrier;
 use crate::journal::record::EntryId;
-use crate::leases::{Kind, LeaseTerm, Seen, Unclean};
+use crate::leases::{Kind, LeaseTerm, Ranges, Seen, Unclean};
 use dfs_env::defect::{self, Defect};
 use dfs_proto::v1::{
     self, Answer, CancelLock, ClientFrame, Cred, ErrorCode, Goodbye, LeaseKind, LeaseReturn, MasterFrame,
@@ -110,6 +110,8 @@ pub struct LeaseRecall {
     pub keep: Option<Kind>,
     /// None: it ended with its session.
     pub term: Option<LeaseTerm>,
+    /// Another writer needs only this range.
+    pub needed: Option<v1::ByteRange>,
 }
 
 /// A request that has not been answered yet.
@@ -319,15 +321,17 @@ impl SessionState {
 
             for (kind, inos) in [(Kind::Read, &reply.read_leases), (Kind::Write, &reply.write_leases)] {
                 let since = Seen { stream: self.connection.stream, clock: reply.seen };
-                let surplus = inos
-                    .iter()
-                    .filter_map(|ino| self.leasing.leases.granted(InodeNo(*ino), kind, reply.grant, since));
+                let surplus = inos.iter().filter_map(|ino| {
+                    let ranges = reply.range_leases.iter().find(|lease| lease.ino == *ino);
+                    let ranges = ranges.map(|lease| &lease.ranges[..]);
+                    self.leasing.leases.granted_in(InodeNo(*ino), kind, ranges, reply.grant, since)
+                });
                 outcome.recalls.extend(surplus.map(|(ino, held)| self.leasing.recall_of(ino, held, None)));
             }
 
             // Writes under this lease are based on this version.
             if let Some(attr) = attr_in(reply).filter(|attr| reply.write_leases.contains(&attr.ino))
-                && let Some(term) = self.leasing.leases.tenure(InodeNo(attr.ino))
+                && let Some(term) = self.leasing.leases.any_tenure(InodeNo(attr.ino))
             {
                 self.leasing.leases.seen(InodeNo(attr.ino), term, attr.version);
             }
@@ -336,7 +340,10 @@ impl SessionState {
         self.answered(frame.replies, &mut outcome);
         for recall in frame.recalls {
             let ino = InodeNo(recall.ino);
-            let keep = Kind::from_proto(recall.keep());
+            let keep = Kind::from_proto(recall.keep()).filter(|_| !self.leasing.leases.has_ranges(ino));
+            if recall.needed.is_none() {
+                self.leasing.leases.forbid_split(ino);
+            }
             tracing::trace!(%ino, grant = recall.grant, ?keep, "a lease is recalled");
 
             if defect::has(Defect::LateInvalidation) {
@@ -355,7 +362,10 @@ impl SessionState {
                     if held == Kind::Write {
                         self.leasing.contested.put(recall.ino, now);
                     }
-                    outcome.recalls.push(self.leasing.recall_of(ino, held, keep));
+                    outcome.recalls.push(LeaseRecall {
+                        needed: recall.needed,
+                        ..self.leasing.recall_of(ino, held, keep)
+                    });
                 }
                 // The client holds nothing under this grant.
                 Err(Some(grant)) => {
@@ -411,6 +421,21 @@ impl SessionState {
             self.leasing.returned.push(LeaseReturn { ino: ino.get(), grant, keep, ..LeaseReturn::default() });
         }
         Ok(())
+    }
+
+    /// Keeps a range lease on what is `buffered`, in place of a lease that is being returned. False: it must be
+    /// returned.
+    pub fn split(
+        &mut self,
+        ino: InodeNo,
+        term: LeaseTerm,
+        buffered: impl FnOnce() -> Option<Ranges>,
+    ) -> bool {
+        let Some(kept) = self.leasing.leases.split(ino, term, buffered) else { return false };
+        self.end_lock_delegation(ino.get());
+        self.register_opens(Opens::Of(ino.get()));
+        self.leasing.keep_ranges(ino, kept);
+        true
     }
 
     /// Voluntarily downgrades a write lease to a read lease, if the inode is clean.

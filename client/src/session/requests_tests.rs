@@ -483,7 +483,10 @@ fn leases_count_before_their_answers_and_are_given_back_under_their_numbers() {
 
     let term = state.leasing.leases.tenure(InodeNo(5));
     assert!(term.is_some());
-    assert_eq!(outcome.recalls, [LeaseRecall { ino: InodeNo(5), held: Kind::Read, keep: None, term }]);
+    assert_eq!(
+        outcome.recalls,
+        [LeaseRecall { ino: InodeNo(5), held: Kind::Read, keep: None, term, needed: None }]
+    );
     done(outcome);
     assert!(receiver.try_recv().is_ok());
     assert_eq!(
@@ -500,7 +503,7 @@ fn leases_count_before_their_answers_and_are_given_back_under_their_numbers() {
     assert_eq!((hello.read_leases, hello.takes_leases), (vec![6], true));
     assert_eq!(
         state.expired(8).recalls,
-        [LeaseRecall { ino: InodeNo(6), held: Kind::Read, keep: None, term: None }]
+        [LeaseRecall { ino: InodeNo(6), held: Kind::Read, keep: None, term: None, needed: None }]
     );
     assert!(state.hello("n", "h", NOW).read_leases.is_empty());
 }

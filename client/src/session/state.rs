@@ -11,7 +11,7 @@ use super::requests::{LeaseRecall, Outcome, PendingRequest};
 use crate::async_meta::ordered_queue::{OrderedQueue, QueuePosition};
 use crate::async_meta::tracker::{self, OpTracker};
 use crate::journal::Journal;
-use crate::leases::{Kind, Leases};
+use crate::leases::{Kept, Kind, Leases};
 use dfs_proto::v1::{self, LeaseReturn, mutation};
 use dfs_proto::{FsError, InodeNo};
 use lru::LruCache;
@@ -248,7 +248,13 @@ impl LeaseTraffic {
 
     /// Describes the recall of a lease in its current term.
     pub fn recall_of(&self, ino: InodeNo, held: Kind, keep: Option<Kind>) -> LeaseRecall {
-        LeaseRecall { ino, held, keep, term: self.leases.tenure(ino) }
+        LeaseRecall { ino, held, keep, term: self.leases.any_tenure(ino), needed: None }
+    }
+
+    /// Informs the master that only these ranges remain of a write lease.
+    pub fn keep_ranges(&mut self, ino: InodeNo, Kept { grant, ranges }: Kept) {
+        let keep = v1::LeaseKind::LeaseWrite.into();
+        self.returned.push(LeaseReturn { ino: ino.get(), grant, keep, ranges, flushing: false });
     }
 
     /// Informs the master that a lease will be returned after a commit.

@@ -92,7 +92,7 @@ impl Master for CommitObserver {
         let mut guard = seen_by_others.then(|| MutationGuard::begin(&self.cache, Touched::inode(ino)));
         let ticket = self.cache.ticket();
         let session = self.session.session();
-        let is_leased = self.session.leases().tenure(ino).is_some();
+        let is_leased = self.session.leases().any_tenure(ino).is_some();
         let sent = SentCommit::of(&commit);
         self.record_own(&sent);
         let response = self.session.commit_buffered(cred, commit, last_for).await;

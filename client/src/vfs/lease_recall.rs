@@ -97,6 +97,11 @@ pub(super) async fn run(inner: Weak<ClientState>, mut events: mpsc::UnboundedRec
             // These read the caches, which the tasks of later events invalidate.
             SessionEvent::Leave(LeaseRecall { ino, term: None, .. }) => inner.record_baseline(*ino),
             SessionEvent::Undo(failed_op) => inner.save_refused(failed_op),
+            // A pause must not overtake its end.
+            SessionEvent::Tell(callback) if callback.ranges() != v1::RangeAsk::None => {
+                inner.answer_range_callback(*callback);
+                continue;
+            }
             _ => {}
         }
 
@@ -178,9 +183,18 @@ impl ClientState {
     }
 
     async fn flush_and_return(&self, recall: LeaseRecall) {
-        let LeaseRecall { ino, held, keep, term } = recall;
+        let LeaseRecall { ino, held, keep, term, needed } = recall;
         let leases = self.session.leases();
         let held = leases.depart(ino).await.unwrap_or(held);
+        // Recovery needs the whole lease, and its request queues behind this recall. Nothing is buffered under a
+        // range lease that came after the loss.
+        let is_revoked = term.is_some_and(|term| leases.is_revoked(ino, term));
+        let awaits_recovery = leases.has_ranges(ino) && leases.lost_at(ino).is_some() && !is_revoked;
+        let held = if awaits_recovery { Kind::Read } else { held };
+
+        // A range lease covers no cache, so a split begins as the return of the whole lease.
+        let needed = needed.filter(|needed| self.may_split(ino, *needed) && leases.begin_split(ino, term));
+        let keep = keep.filter(|_| needed.is_none());
         self.end_time_slice(ino);
         self.share_names(ino);
         if defect::has(Defect::LateInvalidation) {
@@ -213,7 +227,8 @@ impl ClientState {
                 // the truncate waits for no other client, and the mutations in flight are commits of the
                 // pages being written back: other clients must wait for the last one. A directory has no
                 // write-back, and no client waits for a lease that has expired.
-                if term.is_some() && held == Kind::Read && !is_dir && self.cache.is_changing(ino) {
+                let is_shared = held == Kind::Read || leases.has_ranges(ino);
+                if term.is_some() && is_shared && !is_dir && self.cache.is_changing(ino) {
                     tokio::spawn(forgotten);
                     break;
                 }
@@ -227,6 +242,10 @@ impl ClientState {
             && let Some(term) = term
         {
             Box::pin(self.release_checksum(ino, term)).await;
+        }
+
+        if term.zip(needed).is_some_and(|(term, needed)| self.split(ino, term, needed)) {
+            return;
         }
 
         let flushes = if held == Kind::Write { FLUSHES } else { 1 };
@@ -327,16 +346,34 @@ impl ClientState {
     }
 
     pub(super) async fn take_lease(&self, cred: &v1::Cred, ino: InodeNo, kind: LeaseKind) -> FsResult<()> {
+        self.take_lease_in(cred, ino, kind, None).await
+    }
+
+    async fn take_lease_in(
+        &self,
+        cred: &v1::Cred,
+        ino: InodeNo,
+        kind: LeaseKind,
+        ranges: Option<v1::RangeRequest>,
+    ) -> FsResult<()> {
+        let leases = self.session.leases();
+        let had_ranges = leases.has_ranges(ino);
         let ticket = self.cache.ticket();
         let take = v1::TakeLease { ino: ino.get(), kind: kind.into() };
-        let response = self.session.get(cred, hold::Op::TakeLease(take)).await;
+        let more = v1::Compound { ranges, ..v1::Compound::default() };
+        let response = self.session.get_with(cred, hold::Op::TakeLease(take), more).await;
         let ticket = self.accept(ticket, &response);
         match response.result? {
             answer::Body::Leased(leased) => {
-                if kind == LeaseKind::LeaseWrite {
+                // More ranges leave a file's exemption from the write window in place.
+                let keeps_credit = had_ranges && leased.credit.is_none() && leases.has_ranges(ino);
+                if kind == LeaseKind::LeaseWrite && !keeps_credit {
                     self.reset_credit(ino, leased.credit);
                 }
                 if let Some(attr) = &leased.attr {
+                    if had_ranges {
+                        self.adopt_mtime(attr);
+                    }
                     self.cache.put_attr(&ticket, attr);
                 }
                 Ok(())
@@ -351,8 +388,17 @@ impl ClientState {
         if leases.writing(ino, None, || ()).is_some() {
             return Ok(());
         }
-        self.take_lease(&own_cred(), ino, LeaseKind::LeaseWrite).await?;
-        if leases.left().is_zero() {
+        self.request_write_lease(ino, None).await
+    }
+
+    /// Asks for a write lease. With `ranges`, it may be a range lease.
+    pub(super) async fn request_write_lease(
+        &self,
+        ino: InodeNo,
+        ranges: Option<v1::RangeRequest>,
+    ) -> FsResult<()> {
+        self.take_lease_in(&own_cred(), ino, LeaseKind::LeaseWrite, ranges).await?;
+        if self.session.leases().left().is_zero() {
             // No lease is valid until the next keep-alive is answered.
             tokio::time::sleep(CONFIRMATION_PAUSE).await;
         }

@@ -2,6 +2,7 @@
 
 use super::HandleErrors;
 use super::ops::file::WalIndex;
+use super::sharing::WritePattern;
 use crate::data::read::ReadState;
 use crate::session::{Fence, Fences};
 use bytes::Bytes;
@@ -144,6 +145,9 @@ pub(super) struct FileState {
     pub written: AtomicBool,
     /// One of the opens is for reading and writing, as a database's or a writable mapping's is.
     pub was_read_write: AtomicBool,
+    /// It was read since a write last asked for a lease.
+    pub was_read: AtomicBool,
+    pub write_pattern: Mutex<WritePattern>,
     /// The size up to which its quotas let it grow under the current write lease; the maximum if it has no
     /// credit of its own.
     pub credit: AtomicU64,
@@ -224,6 +228,8 @@ impl OpenFiles {
                 first_name: OnceLock::new(),
                 written: AtomicBool::new(false),
                 was_read_write: AtomicBool::new(false),
+                was_read: AtomicBool::new(false),
+                write_pattern: Mutex::default(),
                 credit: AtomicU64::new(u64::MAX),
                 exempt_from: AtomicU64::new(0),
                 keeps_versions: AtomicBool::new(false),

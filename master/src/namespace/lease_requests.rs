@@ -35,10 +35,11 @@ pub async fn take_lease(
     let refused = |error: FsError| Ok(Done::Reply(reply(seq, failed(error))));
     let ino = InodeNo(take.ino);
     let kind = if take.kind() == v1::LeaseKind::LeaseWrite { Kind::Write } else { Kind::Read };
-    let is_dir = match check(&link, &cred, ino, kind) {
-        Ok(attr) => attr.kind() == v1::Kind::Dir,
+    let before = match check(&link, &cred, ino, kind) {
+        Ok(attr) => attr,
         Err(error) => return refused(error),
     };
+    let is_dir = before.kind() == v1::Kind::Dir;
     if compound.is_speculative && !queries::compound::writer_agrees(&link, ino).await {
         return refused(ErrorCode::ErrorBusy.into());
     }
@@ -57,7 +58,10 @@ pub async fn take_lease(
         }
     }
 
-    recall_guard::take(&link, ino, kind).await?;
+    match compound.ranges.filter(|_| kind == Kind::Write && may_share(&link, &before)) {
+        Some(request) => recall_guard::share(&link, ino, request).await?,
+        None => recall_guard::take(&link, ino, kind).await?,
+    }
     if is_dir {
         // The reservation may have ended during the wait.
         quotas::cover_lease(&link, ino);
@@ -80,12 +84,21 @@ pub async fn take_lease(
         // No frame of this client is read before this response is on its way.
         let mut tables = link.namespace.tables();
         let delegates_locks = tables.serves(link.session, link.generation)
-            && tables.leases.held(link.session, ino) == Some(Kind::Write)
+            && tables.leases.writer(ino) == Some(link.session)
             && tables.dormant.have_no_locks_on(ino)
             && tables.locks.requeue_waiters(ino, link.session);
         answer(Body::Leased(v1::Leased { attr: Some(attr), credit, delegates_locks }))
     });
     Ok(Done::Reply(leased(seq, Shown { answer, seen, leases: vec![ino] })))
+}
+
+/// Whether a write to a file changes only its data, size and times, and cannot be refused.
+fn may_share(link: &SessionLink, attr: &Attr) -> bool {
+    attr.kind() == v1::Kind::File
+        && attr.flags == 0
+        && !attr.is_privileged()
+        && link.allows_range_leases()
+        && quotas::may_buffer(link, InodeNo(attr.ino))
 }
 
 fn attr(link: &SessionLink, ino: InodeNo) -> FsResult<Attr> {

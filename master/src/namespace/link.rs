@@ -48,6 +48,11 @@ pub struct SessionLink {
 }
 
 impl SessionLink {
+    /// An earlier master would take a reclaimed range lease for a whole one.
+    pub fn allows_range_leases(&self) -> bool {
+        self.namespace.leader.master.level().is_ok_and(|level| level >= dfs_proto::FeatureLevel::V8)
+    }
+
     pub fn new(
         namespace: Arc<Namespace>,
         session: SessionId,

@@ -302,7 +302,12 @@ mod tests {
 
         let reclaim = tokio::spawn(async move {
             let opens = std::iter::once_with(midway).flatten();
-            let leases = (1..10_000).map(|ino| (InodeNo(ino), Kind::Read)).collect();
+            let read = |ino| crate::namespace::leases::table::Asserted {
+                ino: InodeNo(ino),
+                kind: Kind::Read,
+                ranges: None,
+            };
+            let leases = (1..10_000).map(read).collect();
             state.tables().assert_held(SessionId(1), opens, &[], Some(leases), Duration::ZERO)
         });
         assert!(reclaim.await.unwrap());

@@ -4,7 +4,7 @@ use super::dormancy::DormantSessions;
 use super::leases::getattr_callbacks::GetattrCallbacks;
 use super::leases::hint_queue::HintQueue;
 use super::leases::shared_directories::SharedDirectories;
-use super::leases::table::{Actions, ClaimId, Intent, Kind, LeaseHints, LeaseTable, Recall};
+use super::leases::table::{Actions, Asserted, ClaimId, Intent, Kind, LeaseHints, LeaseTable, Recall};
 use super::locks::Locks;
 use super::locks::table::Lock;
 use super::mutations::name_queue::NameQueue;
@@ -160,7 +160,7 @@ impl SessionTables {
         id: SessionId,
         opens: impl IntoIterator<Item = (InodeNo, u32, Access)>,
         locks: &[(InodeNo, Lock)],
-        leases: Option<Vec<(InodeNo, Kind)>>,
+        leases: Option<Vec<Asserted>>,
         now: Duration,
     ) -> bool {
         let count = self.leases.count(id) + leases.as_ref().map_or(0, Vec::len);
@@ -169,7 +169,7 @@ impl SessionTables {
             let granted = self.locks.table.assert_session(id, locks);
             self.locks.wake(granted);
             match leases {
-                Some(leases) => self.leases.assert_session(id, leases, now),
+                Some(leases) => self.leases.assert_leases(id, leases, now),
                 None => self.leases.end_session(id, now),
             }
         });
@@ -241,7 +241,7 @@ impl SessionTables {
     /// file first.
     #[must_use]
     pub fn may_delegate_locks(&self, ino: InodeNo, session: SessionId) -> bool {
-        self.leases.held(session, ino) == Some(Kind::Write)
+        self.leases.writer(ino) == Some(session)
             && self.locks.table.is_uncontended(ino, session)
             && self.dormant.have_no_locks_on(ino)
     }
@@ -271,7 +271,12 @@ impl SessionTables {
         inos: Vec<InodeNo>,
         now: Duration,
     ) -> (ClaimId, Option<oneshot::Receiver<()>>) {
-        let (id, passed) = self.leases.claim(session, intent, inos, now);
+        let claim = self.leases.claim(session, intent, inos, now);
+        self.await_claim(claim)
+    }
+
+    /// As [`Self::claim`], for a claim that the lease table has just registered.
+    pub fn await_claim(&mut self, (id, passed): (ClaimId, bool)) -> (ClaimId, Option<oneshot::Receiver<()>>) {
         let waiting = (!passed).then(|| {
             let (sender, waiting) = oneshot::channel();
             self.claimants.insert(id, sender);

@@ -1,7 +1,7 @@
 //! The metrics of a master. Only the leader exports those of the whole cluster, whose names begin with
 //! `dfs_cluster_`.
 
-use super::session_stream::RECALLS;
+use super::session_stream::{RANGE_GRANTS, RECALLS};
 use super::status::{Warnings, overview};
 use crate::leader::store_failed;
 use crate::leader::supervisor::Supervisor;
@@ -44,6 +44,11 @@ impl Source for Supervisor<Subsystems> {
         );
 
         scrape.counter("master_lease_recalls", "Lease recalls sent to clients", RECALLS.get());
+        scrape.counter(
+            "master_range_leases",
+            "Range leases granted or extended, for files with several writers",
+            RANGE_GRANTS.get(),
+        );
         scrape.counter(
             "master_authentication_failures",
             "Calls and certificates that were refused",

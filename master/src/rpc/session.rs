@@ -324,12 +324,20 @@ fn held_opens(
 }
 
 /// The leases that a client reclaims. An inode in both lists has a write lease.
-fn held_leases(hello: &Hello) -> Vec<(InodeNo, table::Kind)> {
+fn held_leases(hello: &Hello) -> Vec<table::Asserted> {
     let all = |inos: &[u64], kind| inos.iter().map(move |ino| (InodeNo(*ino), kind)).collect::<Vec<_>>();
     let mut held: BTreeMap<InodeNo, table::Kind> =
         all(&hello.read_leases, table::Kind::Read).into_iter().collect();
     held.extend(all(&hello.write_leases, table::Kind::Write));
-    held.into_iter().collect()
+
+    let ranges_of =
+        |lease: &v1::RangeLease| (InodeNo(lease.ino), table::ranges_from(&lease.ranges).unwrap_or_default());
+    let mut ranges: BTreeMap<InodeNo, table::Ranges> = hello.range_leases.iter().map(ranges_of).collect();
+    let asserted = |(ino, kind)| {
+        let ranges = ranges.remove(&ino).filter(|_| kind == table::Kind::Write);
+        table::Asserted { ino, kind, ranges }
+    };
+    held.into_iter().map(asserted).collect()
 }
 
 fn held_locks(session: SessionId, locks: &[v1::HeldLock]) -> Vec<(InodeNo, Lock)> {

@@ -43,6 +43,8 @@ use tonic::{Status, Streaming};
 
 /// The lease recalls that this master has sent.
 pub static RECALLS: Counter = Counter::new();
+/// The range leases that it has granted or extended.
+pub static RANGE_GRANTS: Counter = Counter::new();
 
 /// One client's stream.
 pub struct Connection {
@@ -202,6 +204,10 @@ impl Connection {
                 let ino = InodeNo(returned.ino);
                 if returned.flushing {
                     tables.leases.flushing(self.link.session, ino, returned.grant, now);
+                } else if keep == Some(Kind::Write) {
+                    if let Some(ranges) = table::ranges_from(&returned.ranges) {
+                        tables.leases.shrunk(self.link.session, ino, returned.grant, ranges, now);
+                    }
                 } else {
                     tables.leases.returned(self.link.session, ino, returned.grant, keep, now);
                 }
@@ -435,6 +441,11 @@ impl Connection {
                         Kind::Read => reply.read_leases.push(ino.get()),
                         Kind::Write => reply.write_leases.push(ino.get()),
                     }
+                    if let Some(ranges) = tables.leases.ranges_of(session, ino) {
+                        let ranges = ranges.iter().cloned().map(Into::into).collect();
+                        reply.range_leases.push(dfs_proto::v1::RangeLease { ino: ino.get(), ranges });
+                        RANGE_GRANTS.add(1);
+                    }
                 }
             }
 
@@ -445,7 +456,8 @@ impl Connection {
         // Add the recalls of leases that were claimed before this frame granted them.
         tables.dispatch();
         let late = tables.take_recalls(session);
-        frame.recalls = recalls.into_iter().chain(late).map(recall_of).collect();
+        frame.recalls =
+            recalls.into_iter().chain(late).map(|recall| recall_of(&tables.leases, recall)).collect();
         drop(tables);
         if !frame.wanted_locks.is_empty() && write_quorum::daemons_are_away(&self.link.namespace.chunks) {
             frame.wanted_locks.clear();
@@ -471,13 +483,14 @@ impl Connection {
     }
 }
 
-fn recall_of(recall: table::Recall) -> Recall {
+fn recall_of(leases: &table::LeaseTable, recall: table::Recall) -> Recall {
     let keep = match recall.keep {
         None => LeaseKind::LeaseNone,
         Some(Kind::Read) => LeaseKind::LeaseRead,
         Some(Kind::Write) => LeaseKind::LeaseWrite,
     };
-    Recall { ino: recall.ino.get(), grant: recall.grant, keep: keep.into() }
+    let needed = leases.needed_of(recall.session, recall.ino);
+    Recall { ino: recall.ino.get(), grant: recall.grant, keep: keep.into(), needed }
 }
 
 /// A keep-alive counts only if a quorum confirmed this leader after it arrived.

@@ -4,6 +4,7 @@ pub mod access_key;
 mod inode_numbers;
 pub mod join_token;
 pub mod placed_token;
+mod range_lease;
 pub mod scoped_token;
 mod sign_outs;
 

@@ -158,6 +158,7 @@ impl Attr {
             tier: self.tier,
             has_snapshots: false,
             renamed_s: 0,
+            is_merged: false,
             chunk_size: self.chunk_size,
             parent: if kind == Kind::Dir { self.ino } else { 0 },
             has_acl: false,

@@ -4,6 +4,7 @@
 use super::RunNo;
 use bytes::Bytes;
 use dfs_proto::limits::RECORD_MAX;
+use rangemap::RangeSet;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -80,6 +81,12 @@ impl Extents {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.pieces.is_empty()
+    }
+
+    /// The ranges of the dirty bytes.
+    #[must_use]
+    pub fn ranges(&self) -> RangeSet<u64> {
+        self.pieces.iter().map(|(start, piece)| *start..start + piece.len() as u64).collect()
     }
 
     /// Where the last dirty byte ends.

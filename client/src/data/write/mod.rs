@@ -53,7 +53,7 @@ use std::time::Duration;
 /// The lease that allows a write to be buffered.
 #[derive(Clone, Copy)]
 pub enum Under<'l> {
-    /// A write lease that is not being returned.
+    /// A write lease on the written bytes that is not being returned.
     WriteLease(&'l Leases),
     /// Any lease, even one that is being returned. Used when the kernel writes back a shared mapping.
     AnyLease(&'l Leases),

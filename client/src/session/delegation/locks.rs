@@ -211,7 +211,7 @@ mod tests {
         // With the lease return.
         let mut state = delegated_state();
         let term = state.leasing.leases.tenure(InodeNo(FILE));
-        let recall = v1::Recall { ino: FILE, grant: 0, keep: v1::LeaseKind::LeaseRead.into() };
+        let recall = v1::Recall { ino: FILE, grant: 0, keep: v1::LeaseKind::LeaseRead.into(), needed: None };
         state.received(MasterFrame { recalls: vec![recall], ..MasterFrame::default() });
         assert!(state.lock_locally(&lock(FILE, 2, 20, Type::Unlock)).is_none());
 

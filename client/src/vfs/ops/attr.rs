@@ -352,7 +352,7 @@ impl ClientState {
     /// Attributes as this client's programs see them, including uncommitted changes.
     pub fn overlaid(&self, mut attr: Attr) -> Attr {
         let ino = InodeNo(attr.ino);
-        if attr.kind != v1::Kind::File as i32 {
+        if attr.kind != v1::Kind::File as i32 || attr.is_merged {
             return self.with_atime(attr);
         }
 

@@ -229,7 +229,7 @@ impl ClientState {
 
     async fn lease_for_recovery(&self, ino: InodeNo) -> FsResult<LeaseTerm> {
         let leases = self.session.leases();
-        let is_revoked = leases.tenure(ino).is_some_and(|term| leases.is_revoked(ino, term));
+        let is_revoked = leases.any_tenure(ino).is_some_and(|term| leases.is_revoked(ino, term));
         // A second request could queue behind clients that wait for the write lease that this client holds.
         if leases.write_tenure(ino).is_none() && !is_revoked {
             let take = v1::TakeLease { ino: ino.get(), kind: LeaseKind::LeaseWrite.into() };

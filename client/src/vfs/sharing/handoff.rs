@@ -65,7 +65,14 @@ impl ClientState {
         let is_idle =
             !self.files.is_open(ino) && self.data.dirty(ino).is_none() && !self.cache.is_changing(ino);
         if is_idle && let Some(term) = leases.surrender(ino) {
-            self.handle_recall(LeaseRecall { ino, held: Kind::Write, keep: None, term: Some(term) }).await;
+            self.handle_recall(LeaseRecall {
+                ino,
+                held: Kind::Write,
+                keep: None,
+                term: Some(term),
+                needed: None,
+            })
+            .await;
         }
     }
 

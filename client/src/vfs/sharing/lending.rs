@@ -43,6 +43,10 @@ impl LentFiles {
         self.files.lock().iter().filter(|(_, was_dirty)| **was_dirty).map(|(ino, _)| *ino).collect()
     }
 
+    pub(super) fn contains(&self, ino: InodeNo) -> bool {
+        self.files.lock().contains(&ino)
+    }
+
     /// False: it was not lent, or another caller takes it back.
     fn remove(&self, ino: InodeNo) -> bool {
         self.files.lock().pop(&ino).is_some()

@@ -94,6 +94,7 @@ impl<'c> Confinement<'c> {
 
         if self.rule.read_only {
             hello.read_leases.append(&mut hello.write_leases);
+            hello.range_leases.clear();
         }
 
         let is_usable = |ino: &mut u64| self.check_usable(self.rule.translate(ino)).is_ok();

@@ -7,7 +7,6 @@
 use super::Confinement;
 use super::bounds::{self, Bounds};
 use crate::leader::store_failed;
-use crate::namespace::leases::table::Kind;
 use crate::state::access::hard_links;
 use crate::state::audit::paths;
 use crate::state::audit::protection::Protected;
@@ -147,8 +146,7 @@ impl Confinement<'_> {
     fn check_link(&self, link: &v1::Link, cred: &Cred, is_async: bool) -> FsResult<()> {
         // The client has acknowledged such a link, and the state may lack the changes before it. Those of a
         // single user cannot make a stranger's file its own.
-        let may_write =
-            || self.namespace.tables().leases.held(self.session, InodeNo(link.ino)) == Some(Kind::Write);
+        let may_write = || self.namespace.tables().leases.writer(InodeNo(link.ino)) == Some(self.session);
         let is_decided = is_async && self.rule.user().is_none() && (!self.rule.maps_users() || may_write());
         let is_checked = self.namespace.leader.master.settings.protected_hardlinks && !is_decided;
 

@@ -3,7 +3,6 @@
 use super::record::{ENTRIES_MAX, span_of, spans_of};
 use super::table::Origin;
 use crate::leader::NotLeading;
-use crate::namespace::leases::table::Kind;
 use crate::namespace::locks::table::Lock;
 use crate::namespace::state::Namespace;
 use crate::namespace::tables::SessionTables;
@@ -29,18 +28,19 @@ impl SessionTables {
             return None;
         }
 
-        let is_write_leased = |ino: &InodeNo| self.leases.held(id, *ino) == Some(Kind::Write);
+        let is_write_leased = |ino: &InodeNo| self.leases.writer(*ino) == Some(id);
         let locks: Vec<_> = self.locks.table.held_by(id).map(|(ino, lock)| span_of(ino, lock)).collect();
         let in_use = self.opens.of(id).chain(locks.iter().map(|lock| InodeNo(lock.ino)));
         let delegated: BTreeSet<InodeNo> = in_use.filter(is_write_leased).collect();
         let knows_locks = is_known && locks.len().max(delegated.len()) <= ENTRIES_MAX;
 
         // The client may still buffer writes under a lock that it has released, and that these have taken.
+        let may_buffer = |ino: &InodeNo| delegated.contains(ino) || self.leases.ranges_of(id, *ino).is_some();
         let of_others = self
             .locks
             .table
             .all_held()
-            .filter(|(ino, lock)| lock.owner.session != id && (!knows_locks || delegated.contains(ino)));
+            .filter(|(ino, lock)| lock.owner.session != id && (!knows_locks || may_buffer(ino)));
         let mut row = DormantRow {
             nonce: session.row.nonce,
             client: session.row.client.clone(),

@@ -126,7 +126,7 @@ async fn with_all_locks<T>(
     loop {
         {
             let mut tables = link.namespace.tables();
-            if !tables.leases.is_hidden(link.session, ino) {
+            if !tables.leases.hides_rights(link.session, ino) {
                 return Ok(act(&mut tables));
             }
         }

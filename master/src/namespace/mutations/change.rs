@@ -59,7 +59,7 @@ impl Change {
         let inos = op.describe().changed_inodes(behind);
         let mut tables = link.namespace.tables();
         let now = link.namespace.now();
-        if inos.iter().any(|ino| tables.leases.held(link.session, *ino) != Some(Kind::Write)) {
+        if inos.iter().any(|ino| tables.leases.writer(*ino) != Some(link.session)) {
             return None;
         }
 
@@ -166,7 +166,7 @@ impl Change {
                 return Ok(change);
             }
 
-            change.claim(claimed.iter().copied().collect()).await?;
+            change.claim(claimed.iter().copied().collect(), op).await?;
             if change.parents.is_empty() {
                 change.seen = link.namespace.tables().leases.clock();
                 return Ok(change);
@@ -187,15 +187,25 @@ impl Change {
     }
 
     /// Claims these inodes, in place of what was claimed before.
-    async fn claim(&mut self, inos: Vec<InodeNo>) -> Result<(), NotLeading> {
+    async fn claim(&mut self, inos: Vec<InodeNo>, op: &mutation::Op) -> Result<(), NotLeading> {
         let namespace = &self.link.namespace;
         let session = self.link.session;
         if let Some(before) = self.claim.take() {
             namespace.tables().end_claim(before, namespace.now());
         }
         if !inos.is_empty() {
-            let intent = if self.parents.is_empty() { Intent::Change } else { Intent::Names };
-            let (id, waiting) = namespace.tables().claim(session, intent, inos, namespace.now());
+            let (id, waiting) = {
+                let mut tables = namespace.tables();
+                let has_ranges = |ino| tables.leases.ranges_of(session, InodeNo(ino)).is_some();
+                let intent = match op {
+                    mutation::Op::Commit(commit) if commit.set.is_none() && has_ranges(commit.ino) => {
+                        Intent::Commit
+                    }
+                    _ if self.parents.is_empty() => Intent::Change,
+                    _ => Intent::Names,
+                };
+                tables.claim(session, intent, inos, namespace.now())
+            };
             self.claim = Some(id);
             if let Some(waiting) = waiting {
                 let _phase = trace::phase("lease_recall");

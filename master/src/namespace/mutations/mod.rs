@@ -288,7 +288,12 @@ async fn prepare(
         }
         mutation::Op::CopyRange(copy) if is_new => write_quorum::check_copy(chunks, copy)?,
         mutation::Op::SetAttr(set) if is_new => host_loss::check_policy(chunks, set)?,
-        mutation::Op::Commit(commit) => follow_up.committing = Some(commit.ino),
+        mutation::Op::Commit(commit) => {
+            let ino = InodeNo(commit.ino);
+            let has_ranges = link.namespace.tables().leases.ranges_of(link.session, ino).is_some();
+            commit.merges_mtime = (commit.merges_mtime || has_ranges) && link.allows_range_leases();
+            follow_up.committing = Some(commit.ino);
+        }
         mutation::Op::Link(_) => follow_up.is_link = true,
         mutation::Op::Create(_)
         | mutation::Op::CopyRange(_)
@@ -367,8 +372,8 @@ fn check_prepared(link: &SessionLink, commit: &v1::Commit, repeated: bool) -> Re
         // Its chunk could never be sealed.
         return Err(FsError::new(ErrorCode::ErrorInvalid, "slices of one commit share bytes of a chunk"));
     }
-    let held = || link.namespace.tables().leases.held(link.session, InodeNo(commit.ino));
-    if !repeated && held() != Some(Kind::Write) {
+    let writer = || link.namespace.tables().leases.writer(InodeNo(commit.ino));
+    if !repeated && writer() != Some(link.session) {
         // Other sessions would read the file without the prepared data.
         return Err(FsError::new(
             ErrorCode::ErrorWouldBlock,

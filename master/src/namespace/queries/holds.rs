@@ -3,7 +3,7 @@
 use super::{OPEN_SLICES, Read, ReadOp, Reading, Unready, refuse};
 use crate::chunks::locations::Appends;
 use crate::leader::store_failed;
-use crate::namespace::leases::table::{Clock, Kind};
+use crate::namespace::leases::table::{Clock, Kind, LeaseTable};
 use crate::namespace::link::SessionLink;
 use crate::namespace::locks::table::{Owner, Range};
 use crate::namespace::opens::Access;
@@ -83,7 +83,15 @@ impl Opening {
         let kv = self.link.namespace.kv();
         let session = self.link.session;
         let refused = |error: FsError| refuse(error, reading);
-        if self.link.namespace.tables().leases.is_hidden(session, self.ino) {
+        // A further writer leaves the others their range leases.
+        let must_wait = |leases: &LeaseTable| {
+            if open.write {
+                leases.hides_rights(session, self.ino)
+            } else {
+                leases.is_hidden(session, self.ino)
+            }
+        };
+        if must_wait(&self.link.namespace.tables().leases) {
             return Err(Unready::Hidden(self.ino));
         }
 
@@ -105,11 +113,13 @@ impl Opening {
             quotas::cover_lease(&self.link, self.ino);
         }
 
+        let is_hidden;
         let mut leases = {
             let mut tables = self.link.namespace.tables();
-            if tables.leases.is_hidden(session, self.ino) {
+            if must_wait(&tables.leases) {
                 return Err(Unready::Hidden(self.ino));
             }
+            is_hidden = tables.leases.is_hidden(session, self.ino);
 
             self.granted.store(true, Ordering::Relaxed);
             let access = Access { read: open.read || open.exec, write: open.write };
@@ -129,7 +139,7 @@ impl Opening {
         };
 
         let mut layout = None;
-        if open.read && attr.kind() == v1::Kind::File && attr.size > 0 {
+        if open.read && !is_hidden && attr.kind() == v1::Kind::File && attr.size > 0 {
             match state::layout(&*kv, self.ino, 0, attr.size, OPEN_SLICES) {
                 Ok(Ok(slices)) => {
                     self.link.namespace.fragmented.note_layout(&slices, || self.link.namespace.now());

@@ -1,6 +1,7 @@
 //! Queries: the read path. It answers lookups and opens from the applied state and the session tables, and
 //! grants leases on what it returns.
 
+mod callbacks;
 pub mod compound;
 mod confirmation;
 mod holds;
@@ -16,11 +17,11 @@ use super::{quotas, recall_guard, write_barrier, write_grants};
 use crate::chunks::locations::Appends;
 use crate::leader::{NotLeading, store_failed};
 use crate::state;
+use callbacks::{ASK_WAIT, read_through_callback};
 use confirmation::Reading;
-use dfs_proto::posix::credentials::PRIVILEGED;
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::tree_query::Topic;
-use dfs_proto::v1::{self, Answer, Attr, Cred, ErrorCode, Query, hold, query};
+use dfs_proto::v1::{self, Answer, Cred, ErrorCode, Query, hold, query};
 use dfs_proto::{FsError, InodeNo};
 use dfs_telemetry::trace::Span;
 use futures::FutureExt;
@@ -32,11 +33,6 @@ use tokio::sync::watch;
 
 /// Slices sent along with an Open.
 const OPEN_SLICES: u32 = 16;
-/// The timeout of a getattr callback. After it, the holder's write lease is recalled.
-const ASK_WAIT: Duration = Duration::from_secs(1);
-/// The most callbacks for one query. A callback is repeated if the holder's response predates an earlier
-/// commit.
-const ASKS: usize = 4;
 /// The most reads of the state while other sessions change the queried inode. After that the query makes a
 /// claim.
 const LOOKS: usize = 4;
@@ -80,6 +76,11 @@ impl ReadOp {
             }
             Self::Query(_) | Self::Hold(_) => None,
         }
+    }
+
+    /// Whether it opens a file for writes that may go on beside those of other sessions.
+    const fn joins_writers(&self) -> bool {
+        matches!(self, Self::Hold(hold::Op::Open(v1::Open { write: true, append: false, .. })))
     }
 
     /// The others never wait for a turn: a release of locks must not fall behind a later request.
@@ -304,8 +305,15 @@ async fn read_after_flush(
         }
 
         // The round takes no longer than the recall.
-        let (_seen, ()) =
-            tokio::try_join!(recall_guard::see(&link, hidden), read.confirmation.obtain(&link))?;
+        let is_joining = read.op.joins_writers() && link.allows_range_leases();
+        let recall = async {
+            if is_joining {
+                recall_guard::see_rights(&link, hidden).await
+            } else {
+                recall_guard::see(&link, hidden).await
+            }
+        };
+        let (_seen, ()) = tokio::try_join!(recall, read.confirmation.obtain(&link))?;
         let left = HINT_WAIT.saturating_sub(link.namespace.now().saturating_sub(asked));
         let wait_policy = if left.is_zero() { WaitPolicy::Nothing } else { WaitPolicy::ForHints };
         match try_answer(&link, &read, opening.as_ref(), wait_policy) {
@@ -354,60 +362,6 @@ async fn read_when_hinted(
             Err(Unready::Hidden(ino)) => return read_after_flush(link, read, None, ino).await,
         }
     }
-}
-
-/// Answers through a getattr callback: the attributes including the holder's buffered changes, or the xattrs
-/// once the holder's asynchronous operations are applied. None: the holder does not respond, or may buffer
-/// something that affects the result.
-async fn read_through_callback(link: &SessionLink, read: &Read, ino: InodeNo) -> Option<Answer> {
-    let ReadOp::Query(query) = &read.op else { return None };
-    let _phase = read.span.phase("getattr_callback");
-    for _ in 0..ASKS {
-        // Other sessions may have seen the committed version, so the holder's response must include it.
-        let committed = state::attr(&*link.namespace.kv(), ino).ok()??.version;
-        let callback = v1::Ask { ino: ino.get(), version: committed, ..v1::Ask::default() };
-        let asked = link.namespace.tables().ask(link.session, callback)?;
-        let v1::Told { attr, settled, .. } = tokio::time::timeout(ASK_WAIT, asked).await.ok()?.ok()?;
-        let reported = attr?;
-        let is_xattr = matches!(query.op, Some(query::Op::GetXattr(_) | query::Op::ListXattr(_)));
-        if reported.version < committed || (is_xattr && !settled) {
-            continue;
-        }
-
-        let (mut answer, hidden) = query_with_directory(link, &read.cred, query);
-        if hidden.is_some() {
-            return None;
-        }
-        if is_xattr {
-            let op = query.op.as_ref()?;
-            return (!state::changes_with_bytes(op, &read.cred, &answer)).then_some(answer);
-        }
-        let Some(Body::Entry(v1::Entry { attr: Some(attr), .. })) = &mut answer.body else { return None };
-
-        // A name that now refers to another inode is looked up in the usual way.
-        let is_another_inode = attr.ino != ino.get()
-            || (attr.ino, attr.generation, attr.kind) != (reported.ino, reported.generation, reported.kind);
-        if is_another_inode {
-            return None;
-        }
-
-        // A holder cannot confer privileges that the master has not checked.
-        let rights = |attr: &Attr| (attr.uid, attr.gid, attr.mode);
-        if reported.mode & PRIVILEGED != 0 && rights(&reported) != rights(attr) {
-            return None;
-        }
-
-        // The commit will count such an edit, and a client asks for that count only if the inode is not bare.
-        let may_be_backdated = reported.ctime != attr.ctime && reported.mtime != reported.ctime;
-        let has_data = attr.kind() == v1::Kind::File && attr.size > 0;
-        let bare = reported.bare && attr.bare && !(may_be_backdated && has_data);
-
-        // Anything committed after the holder's response is ordered after this query.
-        *attr = Attr { bare, ..reported };
-        return Some(answer);
-    }
-
-    None
 }
 
 /// Answers a query or a hold from the applied state.

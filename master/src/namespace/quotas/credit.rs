@@ -4,7 +4,6 @@ use super::ledger::{Credit, RECALLS, committed_size, or_none};
 use super::table::{BYTES, QuotaId};
 use super::windows::may_buffer;
 use crate::leader::NotLeading;
-use crate::namespace::leases::table::Kind;
 use crate::namespace::link::SessionLink;
 use crate::namespace::reply::{Done, answer, failed, reply};
 use crate::namespace::state::Namespace;
@@ -112,7 +111,7 @@ pub async fn take_credit(link: Arc<SessionLink>, seq: u64, take: v1::TakeCredit)
     let mut recalls = 0;
     loop {
         // Without the lease there is no credit. The client takes the lease and asks again.
-        let has_lease = link.namespace.tables().leases.held(link.session, ino) == Some(Kind::Write);
+        let has_lease = link.namespace.tables().leases.writer(ino) == Some(link.session);
         let shortage = match if has_lease { reserve(&link, ino, Some(take.size)) } else { Ok(0) } {
             Ok(size) => return Ok(Done::Reply(reply(seq, answer(Body::Credit(size))))),
             Err(shortage) => shortage,

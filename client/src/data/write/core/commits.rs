@@ -66,6 +66,7 @@ impl Core {
 
         debug_assert!(records.len() <= COMMIT_RECORDS, "the slices fit into one commit");
         let commit = v1::Commit {
+            merges_mtime: false,
             ino: ino.get(),
             slices,
             mtime: Some(inode.mtime),

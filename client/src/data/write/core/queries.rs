@@ -6,6 +6,7 @@ use crate::data::write::close_policy::SMALL;
 use crate::data::write::inode::Inode;
 use bytes::Bytes;
 use dfs_proto::InodeNo;
+use rangemap::RangeSet;
 use std::time::Duration;
 
 impl Core {
@@ -51,6 +52,23 @@ impl Core {
         // Skip the gap check for large files: close waits for them anyway.
         let whole = end.is_some_and(|end| end <= SMALL) && !inode.extents.has_gap_beyond(0);
         unsettled.then(|| Dirty { end: end.unwrap_or(0), whole, mtime: inode.mtime, set })
+    }
+
+    /// The ranges of an inode's dirty bytes.
+    #[must_use]
+    pub fn buffered_ranges(&self, ino: InodeNo) -> RangeSet<u64> {
+        self.inodes.get(&ino).map(|inode| inode.extents.ranges()).unwrap_or_default()
+    }
+
+    /// The same, unless anything else is pending: attributes, appends, a prepared commit or a change of names.
+    #[must_use]
+    pub fn plain_ranges(&self, ino: InodeNo) -> Option<RangeSet<u64>> {
+        let inode = self.inodes.get(&ino)?;
+        let is_plain = inode.attrs_shown().is_none()
+            && inode.extents.appended_from.is_none()
+            && !inode.is_undecided()
+            && !inode.is_followed();
+        is_plain.then(|| inode.extents.ranges())
     }
 
     /// The dirty bytes within a range, in order.

@@ -9,6 +9,7 @@ use crate::data::write::errors::DataError;
 use bytes::Bytes;
 use dfs_proto::v1::{self, Cred};
 use dfs_proto::{FsError, InodeNo};
+use rangemap::RangeSet;
 
 impl Writer {
     /// Orders an asynchronous metadata operation after all writes to an inode so far.
@@ -37,6 +38,21 @@ impl Writer {
 
     pub(crate) fn touch_between_commits(&self, ino: InodeNo, mtime: v1::Timestamp) -> bool {
         self.enter().0.core.inodes.get_mut(&ino).is_none_or(|inode| inode.touch_between_commits(mtime))
+    }
+
+    /// Makes the time of an inode's buffered writes no earlier than `mtime`.
+    pub(crate) fn raise_mtime(&self, ino: InodeNo, mtime: v1::Timestamp) {
+        if let Some(inode) = self.lock().core.inodes.get_mut(&ino) {
+            inode.mtime = std::cmp::max_by_key(inode.mtime, mtime, v1::Timestamp::key);
+        }
+    }
+
+    pub(crate) fn buffered_ranges(&self, ino: InodeNo) -> RangeSet<u64> {
+        self.lock().core.buffered_ranges(ino)
+    }
+
+    pub(crate) fn plain_ranges(&self, ino: InodeNo) -> Option<RangeSet<u64>> {
+        self.lock().core.plain_ranges(ino)
     }
 
     pub(crate) fn kill_priv(&self, ino: InodeNo, writer: &Cred) {

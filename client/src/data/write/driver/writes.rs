@@ -59,7 +59,9 @@ impl Writer {
             // Registered before the attempt: memory that comes free right after it wakes us.
             let freed = self.freed.notified();
             let attempt = match under {
-                Under::WriteLease(leases) => leases.writing(ino, None, || self.try_write(ino, offset, data)),
+                Under::WriteLease(leases) => {
+                    leases.writing_at(ino, offset, data.len(), || self.try_write(ino, offset, data))
+                }
                 Under::AnyLease(leases) => leases.keeping(ino, || self.try_write(ino, offset, data)),
                 #[cfg(test)]
                 Under::Nothing => Some(self.try_write(ino, offset, data)),

@@ -57,6 +57,7 @@ impl Client {
 
         let may_leave = !inner.config.flush_on_close
             && !file.state.is_near_quota()
+            && !inner.session.leases().has_ranges(file.ino)
             && !inner.session.masters_are_low_on_space()
             && inner.background.count() < BACKGROUND_CLOSES_MAX;
         if may_leave && inner.session.is_connected() {

@@ -39,6 +39,7 @@ impl Client {
         let truncations = || file.state.truncations.load(Ordering::SeqCst);
         let mut conflicts = 0;
         let mut may_queue = file.ino.is_live();
+        file.state.was_read.store(true, Ordering::Relaxed);
 
         loop {
             inner.settle_lost(file.ino).await?;

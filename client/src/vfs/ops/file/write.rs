@@ -36,7 +36,9 @@ impl Client {
         inner.mark_written(file, privileges, false);
         let leases = inner.session.leases();
         let transfer = inner.transfer(file.ino, file.uid);
-        let written = leases.writing(file.ino, None, || inner.data.try_write(file.ino, offset, data))??;
+        let written = leases
+            .writing_at(file.ino, offset, data.len(), || inner.data.try_write(file.ino, offset, data))??;
+        file.state.write_pattern.lock().wrote(offset..offset + data.len() as u64);
         Some(written.map(|()| transfer.wrote(data.len())))
     }
 
@@ -184,6 +186,7 @@ impl ClientState {
         self.mark_written(file, privileges, loses);
         let leases = self.session.leases();
         self.write_under(file.ino, offset, data, Under::WriteLease(leases)).await?;
+        file.state.write_pattern.lock().wrote(offset..offset + data.len() as u64);
         self.settle_write(file, loses).await
     }
 
@@ -210,13 +213,14 @@ impl ClientState {
             }
 
             if matches!(under, Under::WriteLease(_)) {
-                self.lease_for_write(ino, under).await?;
+                self.settle_lost(ino).await?;
+                Box::pin(self.lease_for_range(ino, offset + done as u64..offset + data.len() as u64)).await?;
                 // Another client may have changed the flags before the lease arrived.
                 self.check_mutable(ino, offset).await?;
             } else {
                 self.record_stale_baseline(ino);
                 // The kernel drops a page whose write-back fails.
-                self.retry(|| self.lease_for_write(ino, under)).await?;
+                self.retry(|| self.lease_for_write_back(ino)).await?;
                 if self
                     .retry(|| Box::pin(self.write_back_stale(ino, offset + done as u64, &data[done..])))
                     .await?
@@ -227,13 +231,13 @@ impl ClientState {
         }
     }
 
-    async fn lease_for_write(&self, ino: InodeNo, under: Under<'_>) -> DataResult<()> {
+    async fn lease_for_write_back(&self, ino: InodeNo) -> DataResult<()> {
         self.settle_lost(ino).await?;
-        match under {
+        if self.session.leases().tenure(ino).is_some() {
             // Only the lost lease was in the way.
-            Under::AnyLease(leases) if leases.tenure(ino).is_some() => Ok(()),
-            _ => Ok(self.lease_for_writing(ino).await?),
+            return Ok(());
         }
+        Ok(self.lease_for_writing(ino).await?)
     }
 
     /// Refuses a write to a file that has become immutable since it was opened, or before the end of an

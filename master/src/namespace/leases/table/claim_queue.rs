@@ -9,8 +9,15 @@ use dfs_proto::SessionId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
 
-const INTENTS: [Intent; 5] =
-    [Intent::Change, Intent::Names, Intent::See, Intent::Take(Kind::Read), Intent::Take(Kind::Write)];
+const INTENTS: [Intent; 7] = [
+    Intent::Change,
+    Intent::Names,
+    Intent::See,
+    Intent::Take(Kind::Read),
+    Intent::Take(Kind::Write),
+    Intent::Share,
+    Intent::Commit,
+];
 const FIRST: ClaimId = ClaimId(0);
 const END: ClaimId = ClaimId(u64::MAX);
 
@@ -104,6 +111,11 @@ impl ClaimQueue {
         let range = (stage, intent, FIRST)..(stage, intent, end);
         let claims = self.0.iter().flat_map(move |claims| claims.sessions.range(range.clone()));
         claims.map(|((.., id), session)| (*id, *session))
+    }
+
+    /// The claims of one intent that have passed, and last.
+    pub fn passed(&self, intent: Intent) -> impl Iterator<Item = (ClaimId, SessionId)> {
+        self.before(Stage::Passed, intent, END)
     }
 
     /// The session of each claim of one stage whose intent is selected.

@@ -1,6 +1,7 @@
 //! Claim arbitration: the order in which claims pass, and the recalls that they cause.
 
 use super::claim_queue::{Obstacle, Stage};
+use super::ranges::Claimant;
 use super::{
     Claim, ClaimId, Intent, Kind, Lease, LeaseHints, LeaseTable, Recall, Recalled, SEALING, lease_mut,
     stamp_of,
@@ -24,20 +25,25 @@ impl LeaseTable {
     ) -> (ClaimId, bool) {
         inos.sort_unstable();
         inos.dedup();
+        self.add_claim(Claim { session, intent, inos, ranges: None }, now)
+    }
+
+    pub(super) fn add_claim(&mut self, claim: Claim, now: Duration) -> (ClaimId, bool) {
+        let intent = claim.intent;
         let id = ClaimId(self.next_claim);
         self.next_claim += 1;
 
-        self.claims.insert(id, Claim { session, intent, inos });
+        self.claims.insert(id, claim);
         let passes = self.try_clear_all(id, now);
         match intent {
             _ if !passes => self.enqueue(id, Stage::Waiting),
             // A query that need not wait reads at once.
             Intent::See => drop(self.claims.remove(&id)),
-            Intent::Take(kind) => {
+            Intent::Take(_) | Intent::Share => {
                 let claim = self.claims.remove(&id).expect("it was just inserted");
-                self.take(&claim, kind);
+                self.take(&claim);
             }
-            Intent::Change | Intent::Names => self.enqueue(id, Stage::Passed),
+            Intent::Change | Intent::Names | Intent::Commit => self.enqueue(id, Stage::Passed),
         }
         (id, passes)
     }
@@ -97,9 +103,9 @@ impl LeaseTable {
     fn pass(&mut self, id: ClaimId) {
         self.actions.passed.push(id);
         let claim = &self.claims[&id];
-        if let Intent::Take(kind) = claim.intent {
+        if claim.intent.takes().is_some() {
             let (claim, _) = self.remove(id).expect("it waits");
-            return self.take(&claim, kind);
+            return self.take(&claim);
         }
 
         self.waiting.remove(&(claim.session, id));
@@ -112,8 +118,9 @@ impl LeaseTable {
         }
     }
 
-    /// Gives a `Take` that has passed its leases.
-    fn take(&mut self, claim: &Claim, kind: Kind) {
+    /// Gives a `Take` or a `Share` that has passed its leases.
+    fn take(&mut self, claim: &Claim) {
+        let Some(kind) = claim.intent.takes() else { return };
         let session = claim.session;
         for &ino in &claim.inos {
             if self.holders.contains_key(&session) && self.held(session, ino) < Some(kind) {
@@ -122,29 +129,24 @@ impl LeaseTable {
                 // The session would not ask if it knew of its lease, so send the grant again.
                 lease.sent = None;
             }
+            self.fit_lease(claim, ino);
         }
     }
 
     /// Whether nothing conflicts with a claim. Recalls the conflicting leases on all its inodes.
     fn try_clear_all(&mut self, id: ClaimId, now: Duration) -> bool {
-        let Claim { session, intent, inos } = self.claims[&id].clone();
+        let claimant = self.claims[&id].claimant();
         let mut is_clear = true;
-        for ino in inos {
-            is_clear &= self.try_clear(id, session, intent, ino, now);
+        for ino in self.claims[&id].inos.clone() {
+            is_clear &= self.try_clear(id, claimant, ino, now);
         }
         is_clear
     }
 
     /// Whether nothing conflicts with a claim on one of its inodes. Recalls the conflicting leases, and parks
     /// the claim.
-    fn try_clear(
-        &mut self,
-        id: ClaimId,
-        session: SessionId,
-        intent: Intent,
-        ino: InodeNo,
-        now: Duration,
-    ) -> bool {
+    fn try_clear(&mut self, id: ClaimId, claimant: Claimant, ino: InodeNo, now: Duration) -> bool {
+        let Claimant { session, intent, .. } = claimant;
         #[cfg(test)]
         {
             self.tries += 1;
@@ -154,19 +156,22 @@ impl LeaseTable {
             Some(claim) => {
                 // A busy writer always has a change in progress, so its recall cannot wait for a gap.
                 let is_behind_writer = self.claims.get(&claim).is_some_and(|earlier| {
-                    earlier.intent.is_change() && self.writer(ino) == Some(earlier.session)
+                    earlier.intent.is_change() && self.held(earlier.session, ino) == Some(Kind::Write)
                 });
                 if is_behind_writer {
-                    self.recall_others(session, intent, ino, now);
+                    self.recall_others(claimant, ino, now);
                 }
                 Some(Obstacle::Claim(claim))
             }
             None => {
-                let lease = self.recall_others(session, intent, ino, now).map(Obstacle::Lease);
+                // The client could not use more ranges of a lease that it is returning.
+                let is_returning = intent == Intent::Share && self.recalled.contains_key(&(session, ino));
+                let own = is_returning.then_some(session);
+                let lease = self.recall_others(claimant, ino, now).or(own).map(Obstacle::Lease);
                 let unreclaimed =
                     || self.unreclaimed_conflict(session, intent, ino).map(Obstacle::Unreclaimed);
                 let holder = lease.or_else(unreclaimed);
-                let lacks_hint = matches!(intent, Intent::Take(kind) if !self.is_hinted(session, ino, kind));
+                let lacks_hint = intent.takes().is_some_and(|kind| !self.is_hinted(session, ino, kind));
                 holder.or(lacks_hint.then_some(Obstacle::Hint))
             }
         };
@@ -184,10 +189,9 @@ impl LeaseTable {
         let Some(claim) = self.claims.get(&id).filter(|claim| claim.inos.len() > FEW_INODES) else {
             return false;
         };
-        let session = claim.session;
-        let intent = claim.intent;
+        let claimant = claim.claimant();
         let mut rest = claim.inos.partition_point(|other| *other < ino)..claim.inos.len();
-        rest.any(|at| !self.try_clear(id, session, intent, self.claims[&id].inos[at], now))
+        rest.any(|at| !self.try_clear(id, claimant, self.claims[&id].inos[at], now))
     }
 
     /// An earlier claim for which this one must wait.
@@ -197,17 +201,13 @@ impl LeaseTable {
         if intent.is_change() && node.leases.get(session).is_some() {
             return None;
         }
-        node.claims.predecessor(id, session, intent)
+        let orphaned_commit = || self.orphaned_commit(ino).filter(|_| intent == Intent::Share);
+        node.claims.predecessor(id, session, intent).or_else(orphaned_commit)
     }
 
-    /// Recalls the conflicting leases of other sessions. Returns the holder that is likely to be the last.
-    fn recall_others(
-        &mut self,
-        session: SessionId,
-        intent: Intent,
-        ino: InodeNo,
-        now: Duration,
-    ) -> Option<SessionId> {
+    /// Recalls the conflicting leases. Returns the holder that is likely to be the last.
+    fn recall_others(&mut self, claimant: Claimant, ino: InodeNo, now: Duration) -> Option<SessionId> {
+        let Claimant { session, intent, needed } = claimant;
         let node = self.nodes.get_mut(&ino)?;
         let mut last_holder = None;
         let keep = intent.leaves();
@@ -215,26 +215,27 @@ impl LeaseTable {
         let both_flush = intent.is_change() && own.is_some_and(|lease| lease.flushing);
 
         let bars = |lease: &&Lease| {
-            lease.session != session
-                && intent.conflicts_with(lease.kind)
-                && !(both_flush && lease.flushing)
-                && !(intent == Intent::Names && lease.session == SEALING)
+            let is_exempt = self.ranges.lets_pass(lease.session, ino, claimant)
+                || (both_flush && lease.flushing)
+                || (intent == Intent::Names && lease.session == SEALING);
+            intent.conflicts_with(lease.kind) && !is_exempt
         };
 
         for lease in node.leases.to_recall(intent).filter(bars) {
             last_holder = last_holder.max(Some(lease.session));
+            let needed = needed.filter(|_| lease.kind == Kind::Write);
             let recalled = self.recalled.entry((lease.session, ino));
             let news = match recalled {
                 std::collections::btree_map::Entry::Vacant(vacant) => {
-                    vacant.insert(Recalled { keep, since: now });
+                    vacant.insert(Recalled { keep, needed, since: now });
                     true
                 }
                 std::collections::btree_map::Entry::Occupied(mut old) => {
-                    let more = keep < old.get().keep;
-                    if more {
-                        old.get_mut().keep = keep;
-                    }
-                    more
+                    let old = old.get_mut();
+                    let ends_sharing = old.needed.take_if(|_| needed.is_none()).is_some();
+                    let more = keep < old.keep;
+                    old.keep = old.keep.min(keep);
+                    more || ends_sharing
                 }
             };
 
@@ -262,7 +263,11 @@ impl LeaseTable {
     /// Recalls the read leases on an inode before any claim needs that.
     pub fn recall_early(&mut self, ino: InodeNo, now: Duration) {
         if self.writer(ino).is_none() {
-            self.recall_others(SessionId(0), Intent::Names, ino, now);
+            self.recall_others(
+                Claimant { session: SessionId(0), intent: Intent::Names, needed: None },
+                ino,
+                now,
+            );
         }
     }
 
@@ -273,8 +278,12 @@ impl LeaseTable {
         intent: Intent,
         ino: InodeNo,
     ) -> Option<SessionId> {
-        // If this session holds the write lease, no other session holds any.
-        if self.unclaimed.is_empty() || self.held(session, ino) == Some(Kind::Write) {
+        // Beside a write lease there is no other lease, and beside a range lease none that a commit breaks.
+        let is_under_lease = || {
+            self.writer(ino) == Some(session)
+                || (intent == Intent::Commit && self.ranges.of(session, ino).is_some())
+        };
+        if self.unclaimed.is_empty() || is_under_lease() {
             return None;
         }
 

@@ -73,9 +73,7 @@ impl LeaseTable {
         let mut looked = 0;
 
         for ino in holder.inos.range(look.next..).take(most) {
-            // A writer is the inode's only lease holder.
-            let kind = if self.writer(*ino).is_some() { Kind::Write } else { Kind::Read };
-            look.saw(session, kind, *ino);
+            look.saw(session, self.held(session, *ino).unwrap_or(Kind::Read), *ino);
             look.next = InodeNo(ino.get().saturating_add(1));
             looked += 1;
         }

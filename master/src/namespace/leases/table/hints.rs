@@ -56,7 +56,7 @@ impl LeaseTable {
 
     /// Retries a session's claims for leases, whose hints have changed.
     fn retry_takes(&mut self, session: SessionId, now: Duration) {
-        let takes = self.waiting_of(session).filter(|(_, claim)| matches!(claim.intent, Intent::Take(_)));
+        let takes = self.waiting_of(session).filter(|(_, claim)| claim.intent.takes().is_some());
         let places = takes.flat_map(|(id, claim)| claim.inos.iter().map(move |ino| (*ino, id)));
         for (ino, id) in places.collect::<BTreeSet<_>>() {
             if let Some(node) = self.nodes.get_mut(&ino) {

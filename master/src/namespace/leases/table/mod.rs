@@ -11,6 +11,8 @@
 //! | `See`: a query that buffered writes would falsify; if it had to wait, it lasts until [`LeaseTable::end`] | no write lease | no write lease |
 //! | `Take(Read)` | no write lease | no lease that it would have to wait for |
 //! | `Take(Write)` | nothing | no lease |
+//! | `Share`: a write lease for some bytes (`ranges.rs`) | only range leases on other bytes | no lease |
+//! | `Commit`: a `Change` under a range lease | only range leases | no lease, except through a `Share` |
 //!
 //! ```text
 //!            granted              reply sent              somebody claims             returned
@@ -41,12 +43,14 @@ mod crowd_tests;
 mod hint_expiry;
 mod hints;
 mod lease_set;
+mod ranges;
 #[cfg(test)]
 mod tests;
 mod writers;
 
 use claim_queue::{ClaimQueue, Stage};
 use dfs_env::defect::{self, Defect};
+use dfs_proto::v1::{ByteRange, RangeRequest};
 use dfs_proto::{InodeNo, SessionId};
 use hint_expiry::HintScan;
 use lease_set::LeaseSet;
@@ -55,6 +59,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 pub use hints::LeaseHints;
+pub use ranges::{Ranges, ranges_from};
 
 /// The number of change stamps. Inodes that share one only lose a chance to be cached.
 const STAMPS: usize = 4096;
@@ -82,18 +87,31 @@ pub enum Intent {
     Names,
     See,
     Take(Kind),
+    /// A write lease for some ranges, or for the whole file if no other session holds any.
+    Share,
+    /// A commit under a range lease.
+    Commit,
 }
 
 impl Intent {
     /// Whether a command is proposed and applied.
     fn is_change(self) -> bool {
-        matches!(self, Self::Change | Self::Names)
+        matches!(self, Self::Change | Self::Names | Self::Commit)
+    }
+
+    /// The lease that it asks for.
+    fn takes(self) -> Option<Kind> {
+        match self {
+            Self::Take(kind) => Some(kind),
+            Self::Share => Some(Kind::Write),
+            Self::Change | Self::Names | Self::Commit | Self::See => None,
+        }
     }
 
     /// Whether another session's lease conflicts with this claim.
     fn conflicts_with(self, lease: Kind) -> bool {
         match self {
-            Self::Change | Self::Names | Self::Take(Kind::Write) => true,
+            Self::Change | Self::Names | Self::Commit | Self::Share | Self::Take(Kind::Write) => true,
             Self::See | Self::Take(Kind::Read) => lease == Kind::Write,
         }
     }
@@ -101,7 +119,7 @@ impl Intent {
     /// What the holder of a conflicting lease may keep.
     fn leaves(self) -> Option<Kind> {
         match self {
-            Self::Change | Self::Names | Self::Take(Kind::Write) => None,
+            Self::Change | Self::Names | Self::Commit | Self::Share | Self::Take(Kind::Write) => None,
             Self::See | Self::Take(Kind::Read) => Some(Kind::Read),
         }
     }
@@ -110,17 +128,18 @@ impl Intent {
     fn yields_to(self, earlier: Self) -> bool {
         match (self, earlier) {
             (Self::See, _)
-            | (Self::Change | Self::Names | Self::Take(Kind::Read), Self::See)
-            | (Self::Change | Self::Names, Self::Change | Self::Names)
+            | (Self::Change | Self::Names | Self::Commit | Self::Take(Kind::Read), Self::See)
+            | (Self::Change | Self::Names | Self::Commit, Self::Change | Self::Names | Self::Commit)
+            | (Self::Share, Self::Commit)
             | (Self::Take(Kind::Read), Self::Take(Kind::Read)) => false,
-            (Self::Change | Self::Names | Self::Take(_), _) => true,
+            (Self::Change | Self::Names | Self::Commit | Self::Share | Self::Take(_), _) => true,
         }
     }
 
     /// Whether other sessions may be granted this kind of lease while the claim exists.
     fn allows_grant(self, kind: Kind) -> bool {
         match self {
-            Self::Change | Self::Names | Self::Take(Kind::Write) => false,
+            Self::Change | Self::Names | Self::Commit | Self::Share | Self::Take(Kind::Write) => false,
             Self::See | Self::Take(Kind::Read) => kind == Kind::Read,
         }
     }
@@ -179,11 +198,20 @@ struct Lease {
     grant: u64,
     /// The holder has invalidated its cache and is committing its remaining writes.
     flushing: bool,
+    /// An earlier grant was sent, even if the latest is not.
+    was_sent: bool,
+}
+
+impl Lease {
+    /// One that its holder knows of without a grant.
+    const fn known(session: SessionId, kind: Kind) -> Self {
+        Self { session, kind, sent: Some(kind), grant: 0, flushing: false, was_sent: true }
+    }
 }
 
 #[derive(Clone, Debug, Default)]
 struct Node {
-    /// Any number of read leases, or one write lease.
+    /// Any number of read leases or of range leases, or one write lease for the whole inode.
     leases: LeaseSet,
     /// Claims that wait or last.
     claims: ClaimQueue,
@@ -200,6 +228,16 @@ struct Claim {
     session: SessionId,
     intent: Intent,
     inos: Vec<InodeNo>,
+    /// Of a `Share`, and an empty one of [`LeaseTable::see_rights`].
+    ranges: Option<RangeRequest>,
+}
+
+/// A lease that a session reclaims.
+pub struct Asserted {
+    pub ino: InodeNo,
+    pub kind: Kind,
+    /// Of a range lease.
+    pub ranges: Option<Ranges>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -211,6 +249,8 @@ struct Holder {
 #[derive(Clone, Copy, Debug)]
 struct Recalled {
     keep: Option<Kind>,
+    /// The holder may keep a range lease on other bytes.
+    needed: Option<ByteRange>,
     /// The time of the recall, or of the holder's last progress on it.
     since: Duration,
 }
@@ -228,6 +268,7 @@ struct Stamp {
 #[derive(Clone, Debug)]
 pub struct LeaseTable {
     nodes: HashMap<InodeNo, Node>,
+    ranges: ranges::RangeTable,
     holders: BTreeMap<SessionId, Holder>,
     claims: BTreeMap<ClaimId, Claim>,
     /// The claims that have not passed, and their inodes.
@@ -261,6 +302,7 @@ impl LeaseTable {
         let silent = |notes: &LeaseHints| no_grace || notes.is_empty();
         Self {
             nodes: HashMap::new(),
+            ranges: ranges::RangeTable::default(),
             holders: BTreeMap::new(),
             claims: BTreeMap::new(),
             waiting: BTreeSet::new(),
@@ -293,11 +335,11 @@ impl LeaseTable {
         Clock(self.changes)
     }
 
-    /// The session that buffers changes of an inode.
+    /// The session with a write lease for the whole inode.
     #[must_use]
     pub fn writer(&self, ino: InodeNo) -> Option<SessionId> {
         let lease = self.nodes.get(&ino)?.leases.first()?;
-        (lease.kind == Kind::Write).then_some(lease.session)
+        (lease.kind == Kind::Write && self.ranges.of(lease.session, ino).is_none()).then_some(lease.session)
     }
 
     /// Whether an inode is hidden until a seal decides its contents, which takes as long as chunk daemons are
@@ -329,7 +371,7 @@ impl LeaseTable {
     /// Whether a session is waiting for an inode's write lease.
     #[must_use]
     pub fn has_waiting_writer(&self, ino: InodeNo) -> bool {
-        let takes_write = |intent| intent == Intent::Take(Kind::Write);
+        let takes_write = |intent: Intent| intent.takes() == Some(Kind::Write);
         self.nodes
             .get(&ino)
             .is_some_and(|node| node.claims.sessions(Stage::Waiting, takes_write).next().is_some())
@@ -374,12 +416,7 @@ impl LeaseTable {
 
     /// Registers a session that takes leases, or reclaims its leases after a lost stream or an election.
     /// Leases that it does not list end. Leases that it lists without right are recalled.
-    pub fn assert_session(
-        &mut self,
-        session: SessionId,
-        held: impl IntoIterator<Item = (InodeNo, Kind)>,
-        now: Duration,
-    ) {
+    pub fn assert_leases(&mut self, session: SessionId, held: Vec<Asserted>, now: Duration) {
         let notes = self.unclaimed.remove(&session);
         let new_here = notes.is_some();
         let holder = self.holders.entry(session);
@@ -388,20 +425,33 @@ impl LeaseTable {
         let mut before = std::mem::take(&mut holder.inos);
         let mut lowered = Vec::new();
 
-        for (ino, kind) in held {
+        for Asserted { ino, kind, ranges } in held {
             let known = self.held(session, ino);
+            let is_allowed = match (&ranges, known) {
+                (None, Some(_)) => self.ranges.of(session, ino).is_none(),
+                (None, None) => new_here && self.is_assertable(session, ino, kind),
+                (Some(ranges), Some(known)) => known == Kind::Write && self.may_keep(session, ino, ranges),
+                (Some(ranges), None) => new_here && self.are_assertable(session, ino, ranges),
+            };
             let kind = match known {
+                _ if !is_allowed => None,
                 Some(known) => Some(known.min(kind)).filter(|_| before.remove(&ino)),
-                None => Some(kind).filter(|kind| new_here && self.is_assertable(session, ino, *kind)),
+                None => Some(kind),
             };
             let Some(kind) = kind else {
                 self.actions.recalls.push(Recall { session, ino, grant: 0, keep: None });
                 continue;
             };
 
-            self.put(Lease { session, kind, sent: Some(kind), grant: 0, flushing: false }, ino);
-            if known > Some(kind) {
+            self.put(Lease::known(session, kind), ino);
+            if known > Some(kind) || ranges.is_some() {
                 lowered.push(ino);
+            }
+            // Without room, a known lease stays as large as it is.
+            if let Some(ranges) =
+                ranges.filter(|it| known.is_none() || self.ranges.has_room(session, ino, it))
+            {
+                self.ranges.set(session, ino, ranges);
             }
             self.recall_again(session, ino, kind, now);
         }
@@ -451,8 +501,7 @@ impl LeaseTable {
     pub fn undecided(&mut self, inos: &[InodeNo]) {
         self.holders.entry(SEALING).or_default();
         for ino in inos {
-            let kind = Kind::Write;
-            self.put(Lease { session: SEALING, kind, sent: Some(kind), grant: 0, flushing: false }, *ino);
+            self.put(Lease::known(SEALING, Kind::Write), *ino);
         }
     }
 
@@ -485,9 +534,16 @@ impl LeaseTable {
         self.claims.contains_key(&id)
     }
 
-    /// Whether another session may buffer changes of an inode, so that the state may be stale.
+    /// Whether another session, or any under a range lease, may buffer changes of an inode, so that the state
+    /// may be stale.
     #[must_use]
     pub fn is_hidden(&self, session: SessionId, ino: InodeNo) -> bool {
+        self.hides_rights(session, ino) || self.range_holders(ino).next().is_some()
+    }
+
+    /// Whether another session may buffer more than data: changes of an inode's permissions or locks.
+    #[must_use]
+    pub fn hides_rights(&self, session: SessionId, ino: InodeNo) -> bool {
         self.writer(ino).is_some_and(|writer| writer != session)
             || self.unreclaimed_conflict(session, Intent::See, ino).is_some()
     }
@@ -524,7 +580,7 @@ impl LeaseTable {
     pub fn end_undelivered(&mut self, before: Duration, now: Duration) {
         let late = self.recalled.iter().filter(|(_, recalled)| recalled.since < before).map(|(of, _)| *of);
         for (session, ino) in late.collect::<Vec<_>>() {
-            if self.lease(session, ino).is_some_and(|lease| lease.sent.is_none()) {
+            if self.lease(session, ino).is_some_and(|lease| !lease.was_sent) {
                 self.forget(session, ino, now);
             }
         }
@@ -573,8 +629,7 @@ impl LeaseTable {
     pub fn grant_for_create(&mut self, session: SessionId, ino: InodeNo) {
         let known = self.nodes.get(&ino).is_some_and(|node| !node.leases.is_empty());
         if self.holders.contains_key(&session) && !known {
-            let kind = Kind::Write;
-            self.put(Lease { session, kind, sent: Some(kind), grant: 0, flushing: false }, ino);
+            self.put(Lease::known(session, Kind::Write), ino);
         }
     }
 
@@ -590,6 +645,7 @@ impl LeaseTable {
                 continue;
             }
             lease.sent = Some(lease.kind);
+            lease.was_sent = true;
             lease.grant = number;
             grants.push((*ino, lease.kind));
             if let Some(recalled) = self.recalled.get(&(session, *ino)) {
@@ -632,7 +688,7 @@ impl LeaseTable {
         }
 
         let kind = lease.kind;
-        match keep {
+        match keep.filter(|_| self.ranges.of(session, ino).is_none()) {
             Some(keep) => {
                 lease.kind = lease.kind.min(keep);
                 lease.sent = Some(lease.kind);
@@ -693,9 +749,9 @@ impl LeaseTable {
 
     /// Grants a lease, which has yet to be sent.
     fn give(&mut self, session: SessionId, ino: InodeNo, kind: Kind) {
-        let before = self.lease(session, ino).copied();
-        let (sent, grant) = before.map_or((None, 0), |lease| (lease.sent, lease.grant));
-        self.put(Lease { session, kind, sent, grant, flushing: false }, ino);
+        let unsent = Lease { sent: None, was_sent: false, ..Lease::known(session, kind) };
+        let before = self.lease(session, ino).copied().unwrap_or(unsent);
+        self.put(Lease { kind, flushing: false, ..before }, ino);
     }
 
     fn put(&mut self, lease: Lease, ino: InodeNo) {
@@ -714,6 +770,7 @@ impl LeaseTable {
 
     fn drop_lease(&mut self, session: SessionId, ino: InodeNo) {
         self.recalled.remove(&(session, ino));
+        self.ranges.remove(session, ino);
         self.wake_for_lease(session, ino);
 
         let Some(node) = self.nodes.get_mut(&ino) else { return };

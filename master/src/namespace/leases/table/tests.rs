@@ -928,3 +928,16 @@ fn every_short_interleaving_of_three_clients_and_two_inodes() {
 
     assert!(seen.len() > fewest_states, "only {} states", seen.len());
 }
+
+impl LeaseTable {
+    /// [`LeaseTable::assert_leases`] without range leases.
+    pub(super) fn assert_session(
+        &mut self,
+        session: SessionId,
+        held: impl IntoIterator<Item = (InodeNo, Kind)>,
+        now: Duration,
+    ) {
+        let held = held.into_iter().map(|(ino, kind)| Asserted { ino, kind, ranges: None });
+        self.assert_leases(session, held.collect(), now);
+    }
+}

@@ -138,7 +138,9 @@ fn commit_now(s: &mut ApplyContext<'_>, by: &Caller<'_>, inode: &mut Inode, op: 
         attr_rules::drop_privileges(s, &writer, inode)?;
     }
     if !op.slices.is_empty() || op.set.is_none() {
-        inode.attr.mtime = Some(past_or_now(s, op.mtime));
+        let of_others = past(inode.attr.mtime, s.now).filter(|_| op.merges_mtime);
+        let times = of_others.into_iter().chain([past_or_now(s, op.mtime)]);
+        inode.attr.mtime = times.max_by_key(Timestamp::key);
     }
 
     if let Some(set) = &op.set {

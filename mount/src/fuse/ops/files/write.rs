@@ -120,6 +120,9 @@ impl MountState {
             Some(Err(error))
         } else if to.is_write_back() {
             self.client.try_write_back(to.ino, to.offset, data)
+        } else if !self.client.has_write_lease(to.ino) {
+            // A range lease does not cover the written pages, so they must be invalidated.
+            None
         } else {
             let _quiet = file.inode.quiet.try_read().ok()?;
             // The client declines if the writer's groups matter.
