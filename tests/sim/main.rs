@@ -52,6 +52,7 @@ mod year;
 
 use dfs_env::defect::Defect;
 use seeds::{Count, Report};
+use shared::Mix;
 use tracing_subscriber::fmt::{format::Writer, time::FormatTime};
 use workload::Violation;
 
@@ -68,6 +69,7 @@ const CLONE_SEEDS: Count = Count { full: 500, short: 4 };
 const HISTORIES: Count = Count { full: 100, short: 6 };
 /// About one seed in five takes a delegated lock. Seed 13 does.
 const HISTORIES_FIRST_SEED: u64 = 12;
+const RANGE_SEEDS: Count = Count { full: 500, short: 4 };
 /// Each is eight power cuts.
 const POWER_SEEDS: Count = Count { full: 25, short: 5 };
 /// One seed in six sends a change again after its bytes. The first five from here include several.
@@ -106,6 +108,8 @@ enum Scenario {
     Shared,
     /// The same, with only failovers during which a client is cut off.
     Failovers,
+    /// As `Shared`, but they mostly write, under range leases.
+    Ranges,
     /// Power cuts of everything, one after the other.
     Power,
     /// As `World`, with faults of the masters only, among them empty disks and slow links.
@@ -159,11 +163,12 @@ enum Scenario {
 }
 
 impl Scenario {
-    const ALL: [Self; 29] = [
+    const ALL: [Self; 30] = [
         Self::World,
         Self::Late,
         Self::Shared,
         Self::Failovers,
+        Self::Ranges,
         Self::Power,
         Self::Masters,
         Self::Wipes,
@@ -195,8 +200,10 @@ impl Scenario {
         match self {
             Self::World => world::run(seed, faults::Plan::new),
             Self::Late => world::run(seed, faults::Plan::late),
-            Self::Shared => shared::run(seed, faults::Plan::among),
-            Self::Failovers => shared::run(seed, faults::Plan::failovers),
+            Self::Shared => shared::run(seed, Mix::Everything, faults::Plan::among),
+            Self::Ranges if seed % 4 == 3 => shared::run(seed, Mix::Writes, faults::Plan::failovers),
+            Self::Ranges => shared::run(seed, Mix::Writes, faults::Plan::among),
+            Self::Failovers => shared::run(seed, Mix::Everything, faults::Plan::failovers),
             Self::Power => power::run(seed),
             Self::Masters => world::run(seed, faults::Plan::masters),
             Self::Wipes => amnesia::wipes(seed),
@@ -230,6 +237,7 @@ impl Scenario {
         match self {
             Self::World => "no_seed_breaks_an_invariant",
             Self::Shared => "histories_of_shared_names_and_files_are_linearizable",
+            Self::Ranges => "parallel_writes_to_one_file_are_linearizable",
             Self::Failovers | Self::Late => "defects_are_noticed",
             Self::Forms => "data_keeps_its_protection_in_every_form",
             Self::Clones => "a_clone_and_its_original_spare_each_others_objects",
@@ -361,6 +369,12 @@ fn histories_of_shared_names_and_files_are_linearizable() {
 }
 
 #[test]
+fn parallel_writes_to_one_file_are_linearizable() {
+    let report = seeds::covering(Scenario::Ranges, seeds::chosen(RANGE_SEEDS), [shared::RANGE_LEASES]);
+    println!("{} range leases were granted", report[shared::RANGE_LEASES]);
+}
+
+#[test]
 fn files_survive_wiped_and_throttled_masters() {
     seeds::covering(
         Scenario::Masters,
@@ -472,6 +486,7 @@ fn shows(defect: Defect) -> (Scenario, &'static str, u64) {
         Defect::NoGrace => (Scenario::Failovers, "no order", 17),
         Defect::LateInvalidation => (Scenario::Shared, "no order", 1),
         Defect::GrantedTwice => (Scenario::Shared, "no order", 5),
+        Defect::RangesOverlap => (Scenario::Ranges, "no order", 1),
         Defect::AckBeforeSync => (Scenario::World, "I1:", 50),
         Defect::CommittedUnsynced => (Scenario::World, "I1:", 2),
         Defect::CutEarly => (Scenario::World, "I1:", 2),

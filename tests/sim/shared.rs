@@ -25,6 +25,16 @@ use tokio::sync::Mutex;
 /// What a client did about locks without asking.
 pub const DELEGATED_LOCKS: &str = "locks taken or given up alone";
 
+pub const RANGE_LEASES: &str = "range leases";
+
+/// What the clients do.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Mix {
+    Everything,
+    /// They mostly write, and often to a slot of their own, so that they get range leases.
+    Writes,
+}
+
 const NAMES: usize = 3;
 const FILES: usize = 2;
 /// A file is at most this many slots long; a write fills one.
@@ -254,6 +264,7 @@ struct Histories {
     told_early: u64,
     noted: u64,
     locked_alone: u64,
+    range_leases: u64,
     finished: u64,
     /// Numbers that were handed out: every value is written once.
     next: u64,
@@ -282,6 +293,7 @@ struct Worker {
     flush: Option<Arc<[Mutex<bool>; FILES + 1]>>,
     /// Reads go on while changes wait for a cluster that does not answer.
     only_reads: bool,
+    mix: Mix,
     /// How many clients take shifts; 0: nobody does.
     shifts: u64,
     /// Whose locks it takes, and when it asked for the last one that it was answered about.
@@ -325,6 +337,10 @@ impl Worker {
     }
 
     async fn step(&mut self) {
+        if self.mix == Mix::Writes && self.random.random_range(0..12) > 0 {
+            return self.parallel_step().await;
+        }
+
         match self.random.random_range(0..5) {
             0..2 => self.dir_step().await,
             2..4 => self.file_step().await,
@@ -332,6 +348,19 @@ impl Worker {
             _ if self.flush.is_none() && !self.only_reads => self.lock_step().await,
             _ => {}
         }
+    }
+
+    async fn parallel_step(&mut self) {
+        let which = self.random.random_range(0..FILES);
+        let own = usize::try_from(self.number).expect("few") % SLOTS;
+        let op = match self.random.random_range(0..12) {
+            0..2 => FileOp::Stat,
+            _ if self.only_reads => return,
+            2 => FileOp::Truncate(self.random.random_range(0..2)),
+            3..6 => FileOp::Write(self.random.random_range(0..SLOTS), self.fresh()),
+            _ => FileOp::Write(own, self.fresh()),
+        };
+        self.record_file_op(which, op).await;
     }
 
     /// Whether the names are somebody else's to change now.
@@ -436,7 +465,10 @@ impl Worker {
             10 => FileOp::Stat,
             _ => FileOp::Xattr,
         };
+        self.record_file_op(which, op).await;
+    }
 
+    async fn record_file_op(&self, which: usize, op: FileOp) {
         let called = now();
         self.histories.lock().observe_sessions(called);
         let reads = op.reads();
@@ -611,7 +643,7 @@ impl Worker {
 // ---- the world ----
 
 /// Runs one seed: three to five clients under faults, for half a minute.
-pub fn run(seed: u64, faults: world::Faults) -> Result<Report, Violation> {
+pub fn run(seed: u64, mix: Mix, faults: world::Faults) -> Result<Report, Violation> {
     let mut sim = world::network(seed);
     let mut cluster =
         world::start_cluster(&mut sim, seed, if loses_sessions(seed) { SHORT_TTL } else { LONG_TTL });
@@ -619,7 +651,8 @@ pub fn run(seed: u64, faults: world::Faults) -> Result<Report, Violation> {
         Arc::new(StdMutex::new(Histories { masters: cluster.storages(), ..Histories::default() }));
     let clients: Vec<String> = (1..=3 + seed % 3).map(|id| format!("client-{id}")).collect();
     for (id, host) in (1..).zip(&clients) {
-        let clocks = start_client(&mut sim, id, host, clients.len() as u64, seed, Arc::clone(&histories));
+        let clocks =
+            start_client(&mut sim, id, host, clients.len() as u64, seed, mix, Arc::clone(&histories));
         cluster.clients.push((host.clone(), clocks));
     }
 
@@ -651,6 +684,7 @@ pub fn run(seed: u64, faults: world::Faults) -> Result<Report, Violation> {
     report.insert(world::ASYNC_OPERATIONS.to_owned(), histories.told_early);
     report.insert(world::NOTED.to_owned(), histories.noted);
     report.insert(DELEGATED_LOCKS.to_owned(), histories.locked_alone);
+    report.insert(RANGE_LEASES.to_owned(), histories.range_leases);
     Ok(report)
 }
 
@@ -664,6 +698,7 @@ fn start_client(
     host: &str,
     clients: u64,
     seed: u64,
+    mix: Mix,
     histories: Arc<StdMutex<Histories>>,
 ) -> Arc<Clocks> {
     let (env, clocks) = world::client_env(id, seed);
@@ -698,6 +733,7 @@ fn start_client(
             histories: Arc::clone(&histories),
             flush: flush.clone(),
             only_reads,
+            mix,
             shifts: if seed.is_multiple_of(3) { clients } else { 0 },
             session: (client.session().get(), now()),
         };
@@ -708,6 +744,7 @@ fn start_client(
             histories.finished += 1;
             histories.told_early += client.async_op_count();
             histories.noted += client.prepared_commit_count();
+            histories.range_leases += client.range_lease_count();
             histories.locked_alone += client.local_lock_count();
         }
 
