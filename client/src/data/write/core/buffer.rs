@@ -3,6 +3,7 @@
 use super::Core;
 use crate::data::write::Waiter;
 use crate::data::write::attrs::{AttrSet, PendingAttrs};
+use crate::data::write::extents::payload::{Payload, Preceding};
 use crate::data::write::inode::{Committing, Inode, Record};
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::FILE_SIZE_MAX;
@@ -12,26 +13,26 @@ use std::time::Duration;
 
 impl Core {
     /// Buffers data. None: the buffer is full.
-    pub fn write(
+    pub fn write<'a>(
         &mut self,
         ino: InodeNo,
         offset: u64,
-        data: &[u8],
+        data: impl Into<Payload<'a>>,
         mtime: Timestamp,
         now: Duration,
     ) -> Option<FsResult<()>> {
-        let len = data.len() as u64;
+        let data = data.into();
+        let len = data.size();
         if offset.checked_add(len).is_none_or(|end| end > FILE_SIZE_MAX) {
             return Some(Err(ErrorCode::ErrorFileTooBig.into()));
         }
         if let Some(error) = self.take_error_to_write(ino, now) {
             return Some(Err(error));
         }
-        if data.is_empty() {
+        if len == 0 {
             return Some(Ok(()));
         }
-        let is_full = self.used > 0 && self.used + len > self.settings.memory;
-        if is_full {
+        if self.is_too_full_for(len) {
             self.write_back_all(true, now);
             return None;
         }
@@ -40,8 +41,30 @@ impl Core {
         Some(Ok(()))
     }
 
+    fn is_too_full_for(&self, len: u64) -> bool {
+        self.used > 0 && self.used + len > self.settings.memory
+    }
+
+    /// Prepares the copy of a large write. None: a copy would be wasted.
+    pub fn preceding(&mut self, ino: InodeNo, offset: u64, len: usize) -> Option<Preceding> {
+        if self.is_too_full_for(len as u64) {
+            return None;
+        }
+        match self.inodes.get_mut(&ino) {
+            Some(inode) => inode.extents.preceding(offset),
+            None => Some(Preceding::default()),
+        }
+    }
+
     /// Buffers data, even if the buffer is full.
-    pub(crate) fn buffer(&mut self, ino: InodeNo, offset: u64, data: &[u8], mtime: Timestamp, now: Duration) {
+    pub(crate) fn buffer<'a>(
+        &mut self,
+        ino: InodeNo,
+        offset: u64,
+        data: impl Into<Payload<'a>>,
+        mtime: Timestamp,
+        now: Duration,
+    ) {
         self.change_count += 1;
         let number = self.change_count;
         let inode = self.inode(ino, now);

@@ -4,6 +4,7 @@ use super::Core;
 use crate::data::write::CommitId;
 use crate::data::write::attrs::AttrSet;
 use crate::data::write::extents::Extents;
+use crate::data::write::extents::payload::Payload;
 use bytes::Bytes;
 use dfs_proto::v1::{self, Cred, Timestamp};
 use dfs_proto::{FsResult, InodeNo};
@@ -42,11 +43,11 @@ pub(crate) enum PreparedOutcome {
 
 impl Core {
     /// As [`Core::write`], with O_APPEND.
-    pub(crate) fn append(
+    pub(crate) fn append<'a>(
         &mut self,
         ino: InodeNo,
         offset: u64,
-        data: &[u8],
+        data: impl Into<Payload<'a>>,
         mtime: Timestamp,
         now: Duration,
     ) -> Option<FsResult<()>> {

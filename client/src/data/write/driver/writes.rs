@@ -3,6 +3,7 @@
 use super::Writer;
 use crate::data::write::Under;
 use crate::data::write::errors::{DataError, DataResult};
+use crate::data::write::extents::payload::{LARGE, Payload};
 use dfs_proto::{FsResult, InodeNo};
 use dfs_telemetry::trace;
 use std::time::Duration;
@@ -13,13 +14,24 @@ const MEMORY_CHECK: Duration = Duration::from_millis(500);
 impl Writer {
     /// Buffers data. None: the buffer is full.
     pub(crate) fn try_write(&self, ino: InodeNo, offset: u64, data: &[u8]) -> Option<FsResult<()>> {
+        let payload = self.payload(ino, offset, data);
         let mtime = self.master.now();
-        self.with(|core, now| core.write(ino, offset, data, mtime, now))
+        self.with(|core, now| core.write(ino, offset, payload, mtime, now))
     }
 
     pub(crate) fn try_append(&self, ino: InodeNo, offset: u64, data: &[u8]) -> Option<FsResult<()>> {
+        let payload = self.payload(ino, offset, data);
         let mtime = self.master.now();
-        self.with(|core, now| core.append(ino, offset, data, mtime, now))
+        self.with(|core, now| core.append(ino, offset, payload, mtime, now))
+    }
+
+    fn payload<'a>(&self, ino: InodeNo, offset: u64, data: &'a [u8]) -> Payload<'a> {
+        if data.len() < LARGE {
+            return Payload::Borrowed(data);
+        }
+
+        let preceding = self.lock().core.preceding(ino, offset, data.len());
+        preceding.map_or(Payload::Borrowed(data), |preceding| Payload::copy(data, preceding))
     }
 
     /// Buffers data, and waits for memory if necessary. Returns the number of bytes accepted: all, or fewer

@@ -1,9 +1,12 @@
 //! Dirty extents: the uncommitted byte ranges of one inode, which reads overlay on the committed data. No
 //! I/O.
 
+pub mod payload;
+
 use super::RunNo;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use dfs_proto::limits::RECORD_MAX;
+use payload::{Payload, Preceding};
 use rangemap::RangeSet;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,7 +28,7 @@ pub struct Run {
 #[derive(Debug)]
 enum Piece {
     /// Not sent yet: a later write changes it in place.
-    Unsent { buffer: Vec<u8>, since: Duration },
+    Unsent { buffer: BytesMut, since: Duration },
     /// Part of a run that is queued or sent.
     Cut { run: RunNo, bytes: Bytes },
 }
@@ -41,7 +44,12 @@ impl Piece {
     /// Keeps the first `at` bytes, returns the others.
     fn split_off(&mut self, at: usize) -> Self {
         match self {
-            Self::Unsent { buffer, since } => Self::Unsent { buffer: buffer.split_off(at), since: *since },
+            Self::Unsent { buffer, since } => {
+                // A copy, so that a short rest does not keep all the memory.
+                let rest = BytesMut::from(&buffer[at..]);
+                buffer.truncate(at);
+                Self::Unsent { buffer: rest, since: *since }
+            }
             Self::Cut { run, bytes } => Self::Cut { run: *run, bytes: bytes.split_off(at) },
         }
     }
@@ -109,16 +117,72 @@ impl Extents {
     }
 
     /// Writes over whatever is there.
-    pub fn write(&mut self, mut offset: u64, mut data: &[u8], now: Duration) {
-        if !data.is_empty() {
+    pub fn write<'a>(&mut self, mut offset: u64, payload: impl Into<Payload<'a>>, now: Duration) {
+        let payload = payload.into();
+        if payload.size() > 0 {
             self.oldest = Some(self.oldest.map_or(now, |oldest| oldest.min(now)));
-            self.appended_from = self.appended_from.map(|from| from.max(offset + data.len() as u64));
+            self.appended_from = self.appended_from.map(|from| from.max(offset + payload.size()));
         }
-        while !data.is_empty() {
-            let taken = self.write_some(offset, data, now);
-            offset += taken as u64;
-            data = &data[taken..];
+
+        match payload {
+            Payload::Borrowed(mut data) => {
+                while !data.is_empty() {
+                    let taken = self.write_some(offset, data, now);
+                    offset += taken as u64;
+                    data = &data[taken..];
+                }
+            }
+            Payload::Copied(parts) => {
+                for part in parts {
+                    offset = self.adopt(offset, part, now);
+                }
+            }
         }
+    }
+
+    /// Prepares the copy of a large write. None: it overwrites unsent data, which is done in place.
+    pub fn preceding(&mut self, offset: u64) -> Option<Preceding> {
+        let Some((&start, piece)) = self.pieces.range_mut(..=offset).next_back() else {
+            return Some(Preceding::default());
+        };
+
+        let len = piece.len();
+        let end = start + len as u64;
+        match piece {
+            Piece::Unsent { .. } if offset < end => None,
+            Piece::Unsent { buffer, .. } if offset == end => {
+                buffer.reserve(RECORD_MAX - len);
+                Some(Preceding { len, spare: buffer.split_off(len) })
+            }
+            Piece::Cut { .. } if offset == end => {
+                Some(Preceding { len: len.min(RECORD_MAX), ..Preceding::default() })
+            }
+            Piece::Unsent { .. } | Piece::Cut { .. } => Some(Preceding::default()),
+        }
+    }
+
+    /// Adds a copied part, whatever has changed since [`Self::preceding`]. Returns its end.
+    fn adopt(&mut self, offset: u64, part: BytesMut, now: Duration) -> u64 {
+        let end = offset + part.len() as u64;
+        self.clear(offset, end);
+        self.unsent += part.len() as u64;
+
+        let start = match self.pieces.range_mut(..offset).next_back() {
+            Some((&start, Piece::Unsent { buffer, .. }))
+                if start + buffer.len() as u64 == offset && end - start <= RECORD_MAX as u64 =>
+            {
+                buffer.unsplit(part);
+                start
+            }
+            _ => {
+                self.pieces.insert(offset, Piece::Unsent { buffer: part, since: now });
+                offset
+            }
+        };
+        if end - start == RECORD_MAX as u64 {
+            self.full.push(start);
+        }
+        end
     }
 
     fn write_some(&mut self, offset: u64, data: &[u8], now: Duration) -> usize {
@@ -141,11 +205,11 @@ impl Extents {
         let piece = self
             .pieces
             .entry(start)
-            .or_insert_with(|| Piece::Unsent { buffer: Vec::with_capacity(taken), since: now });
+            .or_insert_with(|| Piece::Unsent { buffer: BytesMut::with_capacity(taken), since: now });
         if let Piece::Unsent { buffer, .. } = piece {
             if buffer.len() >= GROWING {
                 // It will most likely become a full record: one copy instead of three.
-                buffer.reserve_exact(RECORD_MAX - buffer.len());
+                buffer.reserve(RECORD_MAX - buffer.len());
             }
             buffer.extend_from_slice(&data[..taken]);
             if buffer.len() == RECORD_MAX {
@@ -222,7 +286,7 @@ impl Extents {
         let unsent = self.pieces.iter().filter(|(_, piece)| matches!(piece, Piece::Unsent { .. }));
         let starts: Vec<u64> = unsent.map(|(start, _)| *start).collect();
         let mut runs = Vec::new();
-        let mut open: Option<(u64, Vec<u8>, Duration)> = None;
+        let mut open: Option<(u64, BytesMut, Duration)> = None;
         for start in starts {
             let Some(Piece::Unsent { buffer, since }) = self.pieces.remove(&start) else { continue };
             match &mut open {
@@ -246,9 +310,9 @@ impl Extents {
         runs
     }
 
-    fn make_run(&mut self, offset: u64, buffer: Vec<u8>, since: Duration, next: &mut RunNo) -> Run {
+    fn make_run(&mut self, offset: u64, buffer: BytesMut, since: Duration, next: &mut RunNo) -> Run {
         next.0 += 1;
-        let bytes = Bytes::from(buffer);
+        let bytes = buffer.freeze();
         self.unsent -= bytes.len() as u64;
         self.pieces.insert(offset, Piece::Cut { run: *next, bytes: bytes.clone() });
         Run { no: *next, offset, bytes, since }
@@ -345,6 +409,8 @@ mod tests {
             len: usize,
             byte: u8,
         },
+        /// Continues the last write, and is copied before the next step.
+        Stream(usize),
         CutAll,
         CutFull,
         /// Commits the middle part of the nth oldest run.
@@ -357,6 +423,7 @@ mod tests {
         prop_oneof![
             6 => (0_u64..3_000_000, prop_oneof![4 => 1_usize..5000, 1 => Just(RECORD_MAX), 1 => 1_usize..2_500_000], any::<u8>())
                 .prop_map(|(offset, len, byte)| Op::Write { offset, len, byte }),
+            4 => prop_oneof![Just(RECORD_MAX / 2), 1..2 * RECORD_MAX].prop_map(Op::Stream),
             1 => Just(Op::CutAll),
             2 => Just(Op::CutFull),
             1 => (0_usize..8).prop_map(Op::Settle),
@@ -411,11 +478,21 @@ mod tests {
             let mut owner: Vec<RunNo> = vec![RunNo(0); SPACE];
             let mut runs: Vec<Run> = Vec::new();
             let mut next: RunNo = RunNo(0);
+            let mut stream_at = 0;
+            let mut copied = None;
             for op in ops {
+                let earlier = copied.take();
                 match op {
+                    Op::Stream(len) => {
+                        let offset = stream_at % 3_000_000;
+                        let data: Vec<u8> = (1..=251).cycle().take(len).collect();
+                        copied = extents.preceding(offset).map(|preceding| (offset, Payload::copy(&data, preceding), data));
+                        stream_at = offset + len as u64;
+                    }
                     Op::Write { offset, len, byte } => {
                         let data: Vec<u8> = (byte..=255).chain(0..byte).cycle().take(len).collect();
                         extents.write(offset, &data, Duration::ZERO);
+                        stream_at = offset + len as u64;
                         let range = offset as usize..offset as usize + len;
                         model.bytes[range.clone()].copy_from_slice(&data);
                         model.dirty[range.clone()].fill(1);
@@ -457,8 +534,36 @@ mod tests {
                     }
                     Op::Settle(_) | Op::Recut(_) => {}
                 }
+                if let Some((offset, payload, data)) = earlier {
+                    extents.write(offset, payload, Duration::ZERO);
+                    let range = offset as usize..offset as usize + data.len();
+                    model.bytes[range.clone()].copy_from_slice(&data);
+                    model.dirty[range.clone()].fill(1);
+                    owner[range].fill(RunNo(0));
+                }
                 check(&extents, &model);
             }
+        }
+    }
+
+    #[test]
+    fn a_stream_of_large_writes_is_copied_only_once() {
+        let mut extents = Extents::default();
+        let data = vec![7; 300_000];
+        let mut addresses = BTreeMap::new();
+        for offset in (0..12).map(|nth| nth * 300_000) {
+            let payload = Payload::copy(&data, extents.preceding(offset).unwrap());
+            let Payload::Copied(parts) = &payload else { panic!("it is a copy") };
+            addresses.insert(offset, parts[0].as_ptr());
+            extents.write(offset, payload, Duration::ZERO);
+        }
+
+        let runs = extents.cut_full(&mut RunNo(0));
+        assert_eq!(runs.len(), 3);
+        // The first write had no spare memory yet.
+        for (offset, address) in addresses.range(1..3 * RECORD_MAX as u64) {
+            let run = &runs[*offset as usize / RECORD_MAX];
+            assert_eq!(run.bytes[(offset - run.offset) as usize..].as_ptr(), *address, "{offset}");
         }
     }
 
