@@ -197,6 +197,8 @@ pub struct GivenKeys {
     pub operation_timeout: bool,
     /// `read_cache`.
     pub read_cache: bool,
+    /// `write_memory`.
+    pub write_memory: bool,
 }
 
 /// Which of them the file that [`load`] reads sets, or the environment.
@@ -209,6 +211,7 @@ pub fn load_given_keys(env: &Env, path: Option<&Path>) -> Result<GivenKeys, Sett
     Ok(GivenKeys {
         operation_timeout: file.operation_timeout_s.is_some(),
         read_cache: file.read_cache.is_some(),
+        write_memory: file.write_memory.is_some(),
     })
 }
 

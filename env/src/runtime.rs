@@ -2,12 +2,14 @@
 
 use futures::FutureExt;
 use std::io;
+use std::num::NonZero;
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::{Builder, Handle, Runtime};
 
 /// How long work that panicked rests.
 const REST: Duration = Duration::from_millis(100);
+const CONNECTIONS_MAX: usize = 8;
 
 /// Supervises a background task that others depend on: restarts it after a panic, which the panic hook logs.
 pub async fn lasting<W: Future<Output = ()>>(mut work: impl FnMut() -> W) {
@@ -16,26 +18,33 @@ pub async fn lasting<W: Future<Output = ()>>(mut work: impl FnMut() -> W) {
     }
 }
 
-/// Builds a multi-threaded runtime whose threads are called `name`, with half as many workers as the machine
-/// has cores (`TOKIO_WORKER_THREADS`: so many), and lets the process open as many files as the machine
-/// allows.
+/// The number of a runtime's workers: half of the machine's cores, or `TOKIO_WORKER_THREADS`.
 ///
 /// A request passes through several processes of this machine or others, one after the other, and what it
 /// costs is mostly the waking of the next thread. A worker that finds a second one asleep wakes it for every
 /// task that it makes, only to race with it: on two cores a change of attributes takes 0.50 ms with two
 /// workers and 0.34 ms with one.
+#[must_use]
+pub fn workers() -> usize {
+    let chosen = std::env::var("TOKIO_WORKER_THREADS").ok().and_then(|text| text.parse().ok());
+    let cores = || std::thread::available_parallelism().map_or(1, NonZero::get);
+    chosen.map_or_else(|| cores().div_ceil(2), NonZero::get)
+}
+
+/// The most connections for one kind of data stream to one peer. One worker encrypts all of a connection.
+#[must_use]
+pub fn connections(runtime: &Handle) -> usize {
+    (runtime.metrics().num_workers() / 2).clamp(1, CONNECTIONS_MAX)
+}
+
+/// Builds a multi-threaded runtime whose threads are called `name`, and lets the process open as many files as
+/// the machine allows.
 ///
 /// # Errors
 /// When the system gives no threads or no epoll.
 pub fn build(name: &str) -> io::Result<Runtime> {
     raise_open_files();
-    let mut builder = Builder::new_multi_thread();
-    builder.enable_all().thread_name(name);
-    if std::env::var_os("TOKIO_WORKER_THREADS").is_none() {
-        let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-        builder.worker_threads(cores.div_ceil(2));
-    }
-    builder.build()
+    Builder::new_multi_thread().enable_all().thread_name(name).worker_threads(workers()).build()
 }
 
 /// Makes this process and its children ignore SIGHUP, which a closing terminal or a log rotation sends.

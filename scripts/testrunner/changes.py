@@ -60,7 +60,7 @@ RULES: dict[str, list[str]] = {
     "master/*/time*/*": ["history/wrong_clock"],
     "client/*": ["posix/programs", "cluster/two_mounts"],
     "client/*/async_meta/*": ["everyday", "posix/model"],
-    "client/src/data/*": ["posix/fsx", "bytes/stress", "replication/striping"],
+    "client/src/data/*": ["posix/fsx", "bytes/stress", "bytes/parallel_writes", "replication/striping", "defaults/many_cores"],
     "client/src/data/disk_cache/*": ["disk_cache", "cold_reads/traffic"],
     "client/src/data/re*": ["cold_reads/traffic"],
     "client/src/facade/*": ["commands/files", "gateway/s3"],

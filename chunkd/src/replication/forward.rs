@@ -1,4 +1,4 @@
-//! Append forwarding to the other replicas, over one long-lived stream per address that all chunks share.
+//! Append forwarding to the other replicas, over a few long-lived streams per address. A chunk uses one.
 //!
 //! ```text
 //!          forward            connected
@@ -11,7 +11,7 @@
 //! While answers are slow, streams get twice the time, because TCP can starve a flow on a full link. The
 //! client's chunk then usually waits for a sync, which doubles its time-out too.
 
-use dfs_env::Env;
+use dfs_env::{Env, runtime};
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::{APPEND_STREAM_REQUESTS, FORWARD_IDLE_MS, FORWARD_PROGRESS_MS, FORWARD_REQUESTS};
 use dfs_proto::{FsError, FsResult, v1};
@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -30,6 +31,8 @@ const SLOW_ANSWER: Duration = Duration::from_millis(250);
 const CONGESTED_FOR: Duration = Duration::from_secs(5);
 
 type Answer = FsResult<v1::AppendReply>;
+/// An address, and the number of one of its streams.
+type StreamKey = (String, u64);
 
 /// A request on its way to another daemon.
 struct Call {
@@ -41,7 +44,7 @@ struct Call {
 #[derive(Clone)]
 pub struct Forwarder {
     env: Env,
-    links: Arc<Mutex<HashMap<String, mpsc::Sender<Call>>>>,
+    links: Arc<Mutex<HashMap<StreamKey, mpsc::Sender<Call>>>>,
     congestion: Arc<Congestion>,
 }
 
@@ -69,17 +72,17 @@ impl Forwarder {
         Self { env, links: Arc::default(), congestion: Arc::default() }
     }
 
-    /// Sends a request to another daemon, after all that were sent there before. Waits only while that
-    /// daemon's stream is full, and no longer than it may go without an answer. What comes back is the answer
-    /// to come.
+    /// Sends a request to another daemon, after the chunk's earlier ones. Waits only while its stream is full,
+    /// and no longer than that may go without an answer. What comes back is the answer to come.
     pub async fn forward(&self, address: &str, request: v1::AppendRequest) -> oneshot::Receiver<Answer> {
         let (answer, answered) = oneshot::channel();
+        let stream = request.chunk % runtime::connections(&Handle::current()) as u64;
         let mut call = Call { request, answer };
         loop {
             let link = {
                 let mut links = self.links.lock();
                 links.retain(|_, link| !link.is_closed());
-                links.entry(address.to_owned()).or_insert_with(|| self.start(address)).clone()
+                links.entry((address.to_owned(), stream)).or_insert_with(|| self.start(address)).clone()
             };
             match link.send(call).await {
                 Ok(()) => return answered,

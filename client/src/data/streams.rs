@@ -1,8 +1,8 @@
-//! Streams to chunk daemons: for each address, one long-lived stream for appends and a few for reads.
+//! Streams to chunk daemons: for each address, a few long-lived streams for appends and a few for reads.
 
 use super::encrypt::{self, Encryption};
 use dfs_chunkfile::hot_chunks::SHORT;
-use dfs_env::Env;
+use dfs_env::{Env, runtime};
 use dfs_proto::checksum::unit_checksums;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::v1::{AppendReply, AppendRequest, ReadReply, ReadRequest};
@@ -49,8 +49,10 @@ async fn connect<T: Request>(env: &Env, address: &str) -> FsResult<(FrameSender,
         .map_err(|error| FsError::new(ErrorCode::ErrorUnavailable, error.to_string()))
 }
 
-/// The append stream to one daemon. Requests keep their order.
-pub(crate) struct AppendLink {
+/// The append streams to one daemon. A chunk's requests use one of them, so they keep their order.
+pub(crate) struct AppendLink(Vec<AppendStream>);
+
+struct AppendStream {
     requests: mpsc::Sender<(AppendRequest, Option<Encryption>)>,
     _task: Task,
 }
@@ -58,34 +60,40 @@ pub(crate) struct AppendLink {
 /// An event on an append stream.
 pub(crate) enum AppendEvent {
     Reply(AppendReply),
-    /// The last event: outstanding requests will get no reply.
+    /// A stream has ended, and its outstanding requests will get no reply. The link must be dropped.
     Down(FsError),
 }
 
 impl AppendLink {
-    /// Connects in the background. `each` is called for every reply, and once when the stream has ended.
+    /// Each stream connects in the background, at its first request. `each` is called for every event.
     pub(crate) fn open(
         env: &Env,
         handle: &Handle,
         address: &str,
         each: impl Fn(AppendEvent) + Send + Sync + 'static,
     ) -> Self {
-        let (requests, receiver) = mpsc::channel(APPENDS_QUEUED);
-        let env = env.clone();
-        let address = address.to_owned();
-        let task = Task::spawn(handle, async move {
-            let error = match run_appends(&env, &address, receiver, &each).await {
-                Err(error) => error,
-                Ok(()) => unavailable(&address, "the daemon closed the stream"),
-            };
-            each(AppendEvent::Down(error));
-        });
-        Self { requests, _task: task }
+        let each = Arc::new(each);
+        let open_stream = || {
+            let (requests, receiver) = mpsc::channel(APPENDS_QUEUED);
+            let env = env.clone();
+            let address = address.to_owned();
+            let each = Arc::clone(&each);
+            let task = Task::spawn(handle, async move {
+                let error = match run_appends(&env, &address, receiver, &*each).await {
+                    Err(error) => error,
+                    Ok(()) => unavailable(&address, "the daemon closed the stream"),
+                };
+                each(AppendEvent::Down(error));
+            });
+            AppendStream { requests, _task: task }
+        };
+        Self(std::iter::repeat_with(open_stream).take(runtime::connections(handle)).collect())
     }
 
     /// Queues a request. False: the stream has ended.
     pub(crate) fn send(&self, request: AppendRequest, encryption: Option<Encryption>) -> bool {
-        self.requests.try_send((request, encryption)).is_ok()
+        let stream = &self.0[(request.chunk % self.0.len() as u64) as usize];
+        stream.requests.try_send((request, encryption)).is_ok()
     }
 }
 
@@ -95,13 +103,16 @@ async fn run_appends(
     mut requests: mpsc::Receiver<(AppendRequest, Option<Encryption>)>,
     each: &(impl Fn(AppendEvent) + Send + Sync),
 ) -> FsResult<()> {
+    let Some(first) = requests.recv().await else { return Ok(()) };
     let (sender, mut replies) = connect::<AppendRequest>(env, address).await?;
     let send = async {
-        while let Some((request, encryption)) = requests.recv().await {
+        let mut next = Some(first);
+        while let Some((request, encryption)) = next {
             // Encrypt and compute checksums here, once per record and outside the write path's lock.
             let mut request = encrypt::apply(request, encryption.as_ref());
             request.checksums = unit_checksums(&request.payload);
             sender.send(request).await.map_err(|error| unavailable(address, error))?;
+            next = requests.recv().await;
         }
         Ok(())
     };

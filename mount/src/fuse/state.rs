@@ -11,7 +11,7 @@ use super::invalidation::Invalidator;
 use super::name_cache::NameCache;
 use super::ops::dirs::Dir;
 use super::ops::files::File;
-use super::ops::files::direct_io::arrival::Arrivals;
+use super::ops::files::direct_io::arrival::{Arrivals, READERS};
 use super::ops::init::{Connection, ConnectionOptions};
 use super::takeover::lock_waits::LockWaits;
 use super::takeover::reader_gate::ReaderGate;
@@ -144,7 +144,7 @@ impl Dfs {
             registry,
             runtime,
             has_selinux: procfs::has_selinux(),
-            arrivals: Arrivals::default(),
+            arrivals: Arrivals::new(*READERS),
             removals: RemovalTracker::default(),
             mounts,
             atime,

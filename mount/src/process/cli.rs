@@ -41,7 +41,8 @@ Options of -o (separated by commas):
                          from Linux 6.6)
   cache=kernel           Use the kernel's pages: faster for data sets that do not change (default
                          before Linux 6.6)
-  write_memory=SIZE      Memory for written data that is not committed yet (default: 256MiB)
+  write_memory=SIZE      Memory for written data that is not committed yet (default: 256MiB;
+                         less below 2GiB of memory, more above 32GiB)
   read_cache=SIZE        A fixed size for the read cache (default: it follows the free memory)
   cache_dir=DIR          Keep data that is read on a local disk; nocache_dir: do not
   cache_size=SIZE        The most space that it takes there (default: 10GiB)

@@ -7,7 +7,6 @@ use super::forced_stat;
 use super::mountpoint::{self, UnmountMode};
 use super::namespace::MountNamespace;
 use crate::fuse::PathResolver;
-use crate::fuse::takeover::reader_gate::READERS;
 use crate::kernel_cache::node_ids::InodeHandle;
 use clap::ValueEnum;
 use futures::FutureExt;
@@ -40,7 +39,7 @@ pub enum HelperTask {
     Abort,
     /// The same, if what is mounted there is dead.
     Clear,
-    /// Calls statfs(2) once for each thread that reads requests, which parks them for a takeover.
+    /// Calls statfs(2), which parks one of the threads that read requests for a takeover.
     Statfs,
     /// Calls lstat(2) on a path in the mount.
     Resolve,
@@ -146,7 +145,7 @@ pub fn run(task: HelperTask, place: &Path) -> u8 {
     let done = match task {
         HelperTask::Write => write_pages(place),
         HelperTask::Unmount => mountpoint::unmount(place, UnmountMode::Now),
-        HelperTask::Statfs => (0..READERS).try_for_each(|_| mountpoint::statfs(place)),
+        HelperTask::Statfs => mountpoint::statfs(place),
         HelperTask::Resolve => resolve(place),
         HelperTask::Stat => forced_stat::by_path(place),
         HelperTask::StatHandle => forced_stat::by_handle(place),

@@ -7,7 +7,7 @@ use super::short_circuit::{Files, Locality, ShortCircuit};
 use super::tier_downloads::TierDownloads;
 use crate::data::streams::ReadLink;
 use crate::master::Master;
-use dfs_env::Env;
+use dfs_env::{Env, runtime};
 use dfs_proto::v1::{ReadReply, ReadRequest, Replica};
 use dfs_proto::{ChunkId, FsResult};
 use parking_lot::Mutex;
@@ -17,8 +17,9 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::runtime::Handle;
 
-/// Streams to one daemon, each on a connection of its own: one connection is decoded by one core.
-const LINKS: usize = 2;
+/// The streams to one daemon that any reader uses. Each block in flight allows one more, up to a limit that
+/// follows the cores.
+const LINKS_MIN: usize = 2;
 /// A chunk's favoured replica is read until it costs this many times as much as another.
 const AFFINITY: u128 = 16;
 /// Expected waits that differ by less than this count as equal, and leave the choice to the affinity.
@@ -44,7 +45,7 @@ struct Latencies {
 /// One chunk daemon.
 pub(crate) struct Peer {
     address: String,
-    links: [Mutex<Option<Arc<ReadLink>>>; LINKS],
+    links: Vec<Mutex<Option<Arc<ReadLink>>>>,
     next_link: AtomicUsize,
     /// Requests in flight.
     outstanding: AtomicUsize,
@@ -98,7 +99,7 @@ impl Drop for Outstanding<'_> {
 }
 
 impl Peer {
-    fn new(address: &str) -> Self {
+    fn new(address: &str, connections: usize) -> Self {
         let initial = Latencies {
             recent: [Duration::ZERO; LATENCIES],
             count: 0,
@@ -108,7 +109,7 @@ impl Peer {
 
         Self {
             address: address.to_owned(),
-            links: std::array::from_fn(|_| Mutex::new(None)),
+            links: std::iter::repeat_with(Mutex::default).take(connections.max(LINKS_MIN)).collect(),
             next_link: AtomicUsize::new(0),
             outstanding: AtomicUsize::new(0),
             outstanding_bytes: AtomicU64::new(0),
@@ -120,7 +121,9 @@ impl Peer {
     }
 
     fn link(&self, env: &Env, handle: &Handle) -> Arc<ReadLink> {
-        let at = self.next_link.fetch_add(1, Ordering::Relaxed) % LINKS;
+        let blocks =
+            usize::try_from(self.outstanding_bytes.load(Ordering::Relaxed) / BLOCK).unwrap_or(usize::MAX);
+        let at = self.next_link.fetch_add(1, Ordering::Relaxed) % blocks.clamp(LINKS_MIN, self.links.len());
         let mut link = self.links[at].lock();
         match &*link {
             Some(link) if !link.is_down() => Arc::clone(link),
@@ -229,7 +232,7 @@ impl Peers {
         if let Some(peer) = peers.get(address) {
             return Arc::clone(peer);
         }
-        let peer = Arc::new(Peer::new(address));
+        let peer = Arc::new(Peer::new(address, runtime::connections(&self.handle)));
         peers.insert(address.to_owned(), Arc::clone(&peer));
         peer
     }

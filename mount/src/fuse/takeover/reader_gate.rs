@@ -70,11 +70,11 @@ mod tests {
         gate.close();
         std::thread::scope(|scope| {
             let mut early = false;
-            for _ in 0..READERS {
-                early |= gate.wait_for_parked(READERS, Duration::from_millis(10));
+            for _ in 0..*READERS {
+                early |= gate.wait_for_parked(*READERS, Duration::from_millis(10));
                 scope.spawn(|| gate.pass());
             }
-            let parked = gate.wait_for_parked(READERS, Duration::from_secs(10));
+            let parked = gate.wait_for_parked(*READERS, Duration::from_secs(10));
             gate.open();
             assert!(parked && !early);
         });

@@ -79,10 +79,10 @@ impl Replay {
         for wait in &self.lock_waits {
             self.socket.send(&lock_request(wait))?;
         }
-        for reader in 1..=READERS as u64 {
+        for reader in 1..=*READERS as u64 {
             self.socket.send(&request(STATFS, MADE_UP - 2 * reader, fuser::INodeNo::ROOT.0, &[]))?;
         }
-        if fs.readers.wait_for_parked(READERS, TIMEOUT) {
+        if fs.readers.wait_for_parked(*READERS, TIMEOUT) {
             Ok(())
         } else {
             Err(io::ErrorKind::TimedOut.into())

@@ -43,6 +43,9 @@ pub fn settings(env: &Env, options: &Options, place: &Path) -> Result<ClientConf
     if !given.read_cache {
         config.read_cache = memory::UNLIMITED;
     }
+    if !given.write_memory {
+        config.write_memory = memory::write_memory();
+    }
 
     config.write_memory = options.write_memory.unwrap_or(config.write_memory);
     config.read_cache = options.read_cache.unwrap_or(config.read_cache);
@@ -123,7 +126,7 @@ pub(super) fn kernel_config(options: &Options, cluster: &str, root: bool) -> Con
 
     // No `clone_fd`: a request must be answered on the descriptor that read it, and a takeover passes on only
     // one.
-    config.n_threads = Some(READERS);
+    config.n_threads = Some(*READERS);
     config
 }
 

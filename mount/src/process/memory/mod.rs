@@ -1,4 +1,5 @@
-//! Sizes the read cache from the free memory, in place of the kernel's page cache.
+//! Sizes the read cache from the free memory, in place of the kernel's page cache, and the write buffer from
+//! the total.
 //!
 //! ```text
 //! limits.rs (the machine, each cgroup) ─▶ plan.rs ─▶ the cache's size, and when to look again
@@ -27,6 +28,11 @@ unsafe extern "C" {
         new: *mut c_void,
         new_size: usize,
     ) -> c_int;
+}
+
+/// The default of `write_memory`.
+pub fn write_memory() -> u64 {
+    plan::write_memory(&Limits::default().read().unwrap_or_default())
 }
 
 /// Keeps the cache's size in step with the free memory, for as long as the process runs. If that is unknown,

@@ -1,4 +1,4 @@
-//! How large the read cache may be. No I/O.
+//! How large the read cache and the write buffer may be. No I/O.
 //!
 //! A cache may hold as much as stays spare: free, beyond a reserve for everybody else. One mount thus takes
 //! half of the spare memory, and each of sixteen a seventeenth, without knowing of the others. A mount that
@@ -6,6 +6,7 @@
 
 use super::limits::Limit;
 use dfs_client::internal::BlockCacheSize;
+use dfs_proto::limits::WRITE_MEMORY;
 use std::time::Duration;
 
 /// The least that a sequential reader needs for its readahead.
@@ -19,6 +20,16 @@ const STEP_DIVISOR: u64 = 32;
 const FASTEST_ALLOCATION: u64 = 4 << 20;
 const SHORTEST_PAUSE: Duration = Duration::from_millis(20);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+
+/// The write buffer takes this part of a large limit, and at most the reserve of a small one.
+const WRITE_DIVISOR: u64 = 128;
+const WRITE_MEMORY_MAX: u64 = 4 << 30;
+
+pub fn write_memory(limits: &[Limit]) -> u64 {
+    let Some(total) = limits.iter().map(|limit| limit.total).min() else { return WRITE_MEMORY };
+    let wanted = (total / WRITE_DIVISOR).clamp(WRITE_MEMORY, WRITE_MEMORY_MAX);
+    wanted.min(total / RESERVE_DIVISOR).max(SMALLEST)
+}
 
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
@@ -87,5 +98,18 @@ mod tests {
         let full = Limit { total: GIB, free: 0 };
         assert_eq!(plan(0, &[machine, full]).size, BlockCacheSize::fixed(SMALLEST));
         assert_eq!(plan(0, &[machine]).size.reach, 26 * GIB);
+    }
+
+    #[test]
+    fn the_write_buffer_follows_the_smallest_limit() {
+        let mib_for = |totals: &[u64]| {
+            let limits: Vec<_> = totals.iter().map(|mib| Limit { total: mib << 20, free: 0 }).collect();
+            write_memory(&limits) >> 20
+        };
+        assert_eq!(
+            [64, 1024, 16 << 10, 256 << 10, 4 << 20].map(|mib| mib_for(&[mib])),
+            [16, 128, 256, 2048, 4096]
+        );
+        assert_eq!((mib_for(&[256 << 10, 512]), mib_for(&[])), (64, 256));
     }
 }

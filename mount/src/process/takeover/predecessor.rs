@@ -282,13 +282,15 @@ impl Predecessor<'_> {
         let place = place.ok_or_else(|| io::Error::other("the mount is detached or covered by another"))?;
         self.fs.readers.close();
 
-        let namespace = Arc::clone(self.namespace);
-        // Its last call may stay in the kernel's queue until the pause ends, so nothing waits for it.
-        self.fs
-            .runtime
-            .spawn(async move { assist(HelperTask::Statfs, &namespace, &place, PAUSES_TIMEOUT).await });
+        // A call may stay in the kernel's queue until the pause ends, so nothing waits for the helpers.
+        for place in std::iter::repeat_n(place, *READERS) {
+            let namespace = Arc::clone(self.namespace);
+            self.fs
+                .runtime
+                .spawn(async move { assist(HelperTask::Statfs, &namespace, &place, PAUSES_TIMEOUT).await });
+        }
 
-        if self.fs.readers.wait_for_parked(READERS, PARK_TIMEOUT) {
+        if self.fs.readers.wait_for_parked(*READERS, PARK_TIMEOUT) {
             Ok(())
         } else {
             Err(io::Error::other(format!("the mount could not be paused within {PARK_TIMEOUT:?}")))

@@ -1,20 +1,25 @@
-//! Arrival order: lets a reader thread wait until the other has registered every earlier request.
+//! Arrival order: lets a reader thread wait until the others have registered every earlier request.
 //!
 //! The kernel hands requests out in the order of their ids, but a thread can be preempted between its read(2)
-//! and its callback. The other thread holds no earlier request if any of these is true:
+//! and its callback. Another thread holds no earlier request if any of these is true:
 //!
 //! * It is in a callback, or has begun one since the wait began.
-//! * This thread has read all ids since the other's last one.
+//! * All ids since its last one are recorded.
 //! * It sleeps in read(2). Only a gap in the ids, as FUSE_FORGET leaves it, needs this look at `/proc`.
 
 use crate::procfs;
 use std::cell::OnceCell;
+use std::sync::LazyLock;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize};
 use std::time::{Duration, Instant};
 
-/// Threads that read requests: two nearly double small operations, more cost more than they bring.
-pub const READERS: usize = 2;
+/// Threads that read requests. Two nearly double small operations, and each copies the data of its own.
+pub static READERS: LazyLock<usize> =
+    LazyLock::new(|| (dfs_env::runtime::workers() / 2).clamp(2, READERS_MAX));
+const READERS_MAX: usize = 16;
+/// How many of the latest ids are remembered.
+const RECENT: u64 = 256;
 
 /// `FUSE_REQ_ID_STEP`. It leaves the lowest bit free.
 const ID_STEP: u64 = 2;
@@ -39,10 +44,10 @@ struct Reader {
     run_start: AtomicU64,
 }
 
-#[derive(Default)]
 pub struct Arrivals {
-    readers: [Reader; READERS],
+    readers: Vec<Reader>,
     known: AtomicUsize,
+    recent: [AtomicU64; RECENT as usize],
 }
 
 /// Must live until the callback returns.
@@ -55,9 +60,27 @@ impl Drop for Arrival<'_> {
 }
 
 impl Arrivals {
+    pub fn new(readers: usize) -> Self {
+        Self {
+            readers: std::iter::repeat_with(Reader::default).take(readers).collect(),
+            known: AtomicUsize::new(0),
+            recent: std::array::from_fn(|_| AtomicU64::new(0)),
+        }
+    }
+
+    fn slot_of(&self, id: u64) -> &AtomicU64 {
+        &self.recent[(id / ID_STEP % RECENT) as usize]
+    }
+
+    /// Whether all ids between these two are recorded.
+    fn has_all_between(&self, low: u64, high: u64) -> bool {
+        let mut ids = (low / ID_STEP + 1..high / ID_STEP).map(|nth| nth * ID_STEP);
+        ids.all(|id| self.slot_of(id).load(SeqCst) == id)
+    }
+
     fn own(&self) -> &Reader {
         let enrol = || {
-            let index = self.known.fetch_add(1, SeqCst) % READERS;
+            let index = self.known.fetch_add(1, SeqCst) % self.readers.len();
             self.readers[index].thread.store(procfs::own_thread(), SeqCst);
             index
         };
@@ -66,6 +89,8 @@ impl Arrivals {
 
     /// Records this thread's request. A direct write must be in its queue by now.
     pub fn record(&self, id: u64) -> Arrival<'_> {
+        self.slot_of(id).store(id, SeqCst);
+
         let own = self.own();
         let previous = own.latest.swap(id | IN_CALLBACK, SeqCst);
         if id.wrapping_sub(previous) != ID_STEP {
@@ -83,10 +108,9 @@ impl Arrivals {
         let run_start = self.own().run_start.load(SeqCst);
         for reader in &self.readers {
             let latest = reader.latest.load(SeqCst);
-            let leaves_no_gap = latest.checked_add(ID_STEP).is_some_and(|next| next >= run_start);
             // The made-up requests of a takeover have the highest ids.
             let is_made_up = latest > u64::MAX / 2;
-            if latest & IN_CALLBACK != 0 || (leaves_no_gap && !is_made_up) {
+            if latest & IN_CALLBACK != 0 || (!is_made_up && self.has_all_between(latest, run_start)) {
                 continue;
             }
 
@@ -112,7 +136,15 @@ mod tests {
 
     /// How often a thread that has read `own` polls the other, which moves on at the third time.
     fn polls(other: u64, own: &[u64], is_idle: bool) -> usize {
-        let arrivals = Arrivals::default();
+        polls_beside(&[], other, own, is_idle)
+    }
+
+    /// The same, after further threads have recorded `recorded`.
+    fn polls_beside(recorded: &[u64], other: u64, own: &[u64], is_idle: bool) -> usize {
+        let arrivals = Arrivals::new(2);
+        for id in recorded {
+            arrivals.slot_of(*id).store(*id, SeqCst);
+        }
         let latest = &arrivals.readers[1].latest;
         latest.store(other, SeqCst);
 
@@ -138,6 +170,12 @@ mod tests {
         assert_eq!(polls(10, &[12, 14, 16], false), 0);
         assert_eq!(polls(18, &[16], false), 0);
         assert_eq!(polls(IN_CALLBACK + 10, &[16], false), 0);
+    }
+
+    #[test]
+    fn further_threads_close_a_gap_only_with_all_its_ids() {
+        assert_eq!(polls_beside(&[8, 10], 6, &[12], false), 0);
+        assert_eq!(polls_beside(&[8, 10 + RECENT * ID_STEP], 6, &[12], false), 3);
     }
 
     #[test]
