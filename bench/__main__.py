@@ -18,7 +18,7 @@ from . import rounds, table
 from .features import erasure, gateway, history, image, tenants
 from .options import Options, matches, parse
 from .processes import ORDINARY, TEAM, Failure
-from .suites import everyday, micro, programs, round_trips, scale_out, shared, two_mounts
+from .suites import everyday, many_mounts, micro, programs, round_trips, scale_out, shared, two_mounts
 from .systems.peers import PEERS
 from .turn import Suite
 
@@ -26,6 +26,8 @@ SUITES = {
     "everyday": everyday.SUITE,
     "programs": programs.SUITE,
     "scale-out": scale_out.SUITE,
+    "slow-disks": scale_out.SLOW_DISKS,
+    "many-mounts": many_mounts.SUITE,
     "micro": micro.SUITE,
     "two-mounts": two_mounts.SUITE,
     "shared": shared.SUITE,
@@ -160,7 +162,7 @@ def main(arguments: list[str]) -> None:
     suite = SUITES.get(options.benchmark)
     rows = suite.rows if suite else ()
     if (only_lists or options.patterns) and not rows:
-        misuse("--rows and --list are for --everyday, --programs, --scale-out and --two-mounts")
+        misuse("--rows and --list are for --everyday, --programs, --scale-out, --slow-disks, --many-mounts and --two-mounts")
     for pattern in options.patterns:
         if not any(matches(row, pattern) for row in rows):
             misuse(f"no row matches '{pattern}'; see --list")

@@ -16,10 +16,13 @@ SIZES = ("full", "quick", "tiny")
 PROFILES = ("installed", "production", "same-machine", "1ms", "production,same-machine")
 VARIANTS = ("dfs-tls", "dfs-auth", "dfs-encrypt", "dfs-unobserved")
 GROUPS = ("streams", "bulk", "rereads", "names", "sqlite", "tree")
+INSTALLED_ONLY = ("everyday", "programs", "scale-out", "slow-disks")
 SUITES = {
     "everyday": "tar, rsync, cp and git, as root and as ordinary users (the default)",
     "programs": "pip, make, git, Samba and S3, as root and as ordinary users",
     "scale-out": "streams over twelve servers, or from four clients, with slow links",
+    "slow-disks": "streams over twelve servers with four slow disks each",
+    "many-mounts": "the metadata operations of 1, 4 and 16 mounts, at a round trip of 1 ms",
     "micro": "streams, random I/O, metadata calls and SQLite, and then --two-mounts",
     "two-mounts": "two mounts work on the same files",
     "shared": "what a second mount costs the first",
@@ -128,6 +131,8 @@ def parser() -> argparse.ArgumentParser:
 def default_profile(given: argparse.Namespace) -> str:
     if given.benchmark == "round-trips":
         return "production"
+    if given.benchmark == "many-mounts":
+        return "1ms"
     if given.tls or given.benchmark == "shared" or {*VARIANTS, CEILING} & set(given.peers):
         return "same-machine"
     return "installed"
@@ -192,7 +197,8 @@ def rules(options: Options, given: argparse.Namespace) -> list[tuple[object, str
         (CEILING in peers and options.benchmark not in ("micro", "shared"), "the ceiling has no second mount"),
         (is_installed and peers - set(OTHER_FILE_SYSTEMS), f"the profile `installed` compares only with {', '.join(OTHER_FILE_SYSTEMS)}"),
         (options.benchmark in FEATURES and compares, f"--{options.benchmark} sets up its own clusters"),
-        (options.benchmark in ("everyday", "programs", "scale-out") and not is_installed, f"--{options.benchmark} needs the profile `installed`"),
+        (options.benchmark in INSTALLED_ONLY and not is_installed, f"--{options.benchmark} needs the profile `installed`"),
+        (options.benchmark == "slow-disks" and peers, "--slow-disks compares with no peer"),
         (options.benchmark == "scale-out" and peers - {"moosefs"}, "--scale-out compares only with moosefs"),
         (options.benchmark == "round-trips" and options.profile != "production", "--round-trips needs the profile `production`"),
         (options.tls and options.profile != "same-machine", "--tls needs the profile `same-machine`"),

@@ -3,6 +3,9 @@
 servers   each of twelve storage machines has a slow link
 one_slow  the same, and one of these links has a tenth of the speed
 clients   each of four client machines has a slow link instead
+repair    the storage machines have slow links, and one of them is lost; only for dfs
+
+--slow-disks gives each storage machine four slow disks instead; only for dfs.
 
 A figure is the share of what the links allow. Every byte that is read is checked.
 """
@@ -12,19 +15,24 @@ import os
 import random
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
+from harness.basics import wait_for
+
 from .. import table
-from ..processes import MIB, Failure, in_processes, seconds_of
+from ..processes import MIB, TIMEOUT_S, Failure, in_process, in_processes, seconds_of
+from ..systems.dfs import Installed
 from ..systems.site import Machine
-from ..systems.system import COPIES
+from ..systems.system import COPIES, Mount
 from ..turn import Suite, Turn
 
 SERVERS = 12
 CLIENTS = 4
 STREAMS = 8
 LINK_MIB = 10
+DISKS = 4
 # As in the hard pattern of IO500.
 RECORD = 47008
 # No multiple of a block or a record, so that misplaced data differs.
@@ -33,7 +41,7 @@ NOISE = random.Random(1).randbytes(PERIOD) * 2
 
 SERVER_ROWS = ("one_stream_write", "one_stream_read", "one_mapping_read", "eight_files_write", "eight_files_read")
 CLIENT_ROWS = ("own_files_write", "regions_write", "regions_read", "strided_write", "strided_read")
-ROWS = {"servers": SERVER_ROWS, "one_slow": SERVER_ROWS, "clients": CLIENT_ROWS}
+ROWS = {"servers": SERVER_ROWS, "one_slow": SERVER_ROWS, "clients": CLIENT_ROWS, "repair": ("lost_machine",)}
 
 # Offsets and lengths.
 Ranges = Sequence[tuple[int, int]]
@@ -127,6 +135,38 @@ def slow_clients(turn: Turn, homes: list[Path]) -> None:
         run_row(turn, f"clients.{name}_read", links, read, zip(paths[1:] + paths[:1], ranges, strict=True))
 
 
+def repair(turn: Turn, system: Installed, writer: Mount) -> None:
+    """The time runs from the first copy to the last."""
+    lost, *others = servers = system.storage()
+    for machine in [*servers, writer.machine]:
+        machine.limit_link(None)
+
+    in_process(partial(write, writer.path / turn.make_home("repair") / "file", blocks(0, turn.options.amount(4096, 2048, 64))), turn.user)
+    # This seals its chunks.
+    writer.stop()
+    for machine in others:
+        machine.limit_link(LINK_MIB)
+
+    def is_repaired() -> bool:
+        status = system.json("status")
+        return not (status["under_replicated"] or status["repair"]["waiting"] or status["repair"]["copying"])
+
+    def has_begun() -> bool:
+        now = system.json("status")["repair"]
+        return bool(now["copying"] or now["copied"] > before["copied"])
+
+    before = system.json("status")["repair"]
+    system.chunkds[lost].kill()
+    wait_for("the repair begins", has_begun, TIMEOUT_S)
+    seconds = seconds_of(lambda: wait_for("the repair ends", lambda: not system.json("status")["repair"]["copying"], TIMEOUT_S))
+    copied = system.json("status")["repair"]["copied_bytes"] - before["copied_bytes"]
+
+    wait_for("all chunks have their replicas", is_repaired, TIMEOUT_S)
+    if system.json("status")["repair"]["copied_bytes"] - before["copied_bytes"] != copied:
+        raise Failure("the repair paused, and went on later")
+    turn.record("repair.lost_machine", copied / MIB / seconds / (len(others) * LINK_MIB), "share")
+
+
 def measure(turn: Turn) -> None:
     mounts = [turn.system.mount(f"client-{number}") for number in range(CLIENTS)]
     clients = [mount.machine for mount in mounts]
@@ -137,7 +177,7 @@ def measure(turn: Turn) -> None:
         "clients": dict.fromkeys(clients, LINK_MIB),
     }
 
-    # A slow daemon is avoided for a while afterwards, so it comes last.
+    # A slow daemon is avoided for a while afterwards, so it comes after the others.
     for condition in ("servers", "clients", "one_slow"):
         if not any(turn.options.wants(f"{condition}.{row}") for row in ROWS[condition]):
             continue
@@ -151,6 +191,19 @@ def measure(turn: Turn) -> None:
         else:
             slow_servers(turn, condition, homes)
 
+    if turn.options.wants("repair.lost_machine") and isinstance(turn.system, Installed):
+        with turn.attempt("repair.lost_machine"):
+            repair(turn, turn.system, mounts[0])
+
+
+def measure_disks(turn: Turn) -> None:
+    if not isinstance(turn.system, Installed):
+        raise Failure("only the disks of an installed dfs can be modelled")
+
+    turn.system.model_disks(DISKS, LINK_MIB * MIB / DISKS)
+    home = turn.make_home("disks")
+    slow_servers(turn, "disks", [turn.system.mount(f"client-{number}").path / home for number in range(CLIENTS)])
+
 
 SUITE = Suite(
     measure,
@@ -161,3 +214,4 @@ SUITE = Suite(
     needs_new_cluster=True,
     storage_machines=SERVERS,
 )
+SLOW_DISKS = replace(SUITE, measure=measure_disks, packages={"cc": "gcc"}, rows=tuple(f"disks.{row}" for row in SERVER_ROWS))

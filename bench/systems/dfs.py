@@ -1,11 +1,14 @@
 """dfs, as the install page sets it up, and as `dfs local up` starts it."""
 
 import json
+import os
+import subprocess
+import tomllib
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from harness.basics import PROGRAMS, wait_for
+from harness.basics import PROGRAMS, ROOT, run, wait_for
 
 from ..processes import TIMEOUT_S
 from .site import Machine, Site
@@ -38,6 +41,10 @@ class Dfs(System):
 class Installed(Dfs):
     """Three masters, a chunk daemon on each storage machine, and clients that join with a token."""
 
+    def __init__(self, site: Site, programs: Path = PROGRAMS) -> None:
+        super().__init__(site, programs)
+        self.chunkds: dict[Machine, subprocess.Popen[bytes]] = {}
+
     def start(self) -> None:
         first, *others = dict.fromkeys(self.servers() + self.storage())
         self._set_up(first, "init", "--role", ",".join(self._roles(first)), *self._server_options(first))
@@ -48,6 +55,28 @@ class Installed(Dfs):
             self._set_up(machine, "join", self._token(",".join(self._roles(machine))), *self._server_options(machine))
             self._start_servers(machine)
 
+        self._wait_for_servers()
+        # The machines share a disk, so a client could open the daemons' files.
+        self.environment["DFS_CLIENT__LOCAL_READS"] = "false"
+
+    def model_disks(self, count: int, bytes_per_second: float) -> None:
+        """Restarts each chunk daemon with this many disks of a limited speed."""
+        library = self.site.directory / "disk-rate.so"
+        run("cc", "-O2", "-shared", "-fPIC", "-o", library, ROOT / "tests/harness/disk-rate.c")
+        model = {"LD_PRELOAD": str(library), "DISK_BYTES_PER_SECOND": str(bytes_per_second)}
+
+        for daemon in self.chunkds.values():
+            daemon.terminate()
+            daemon.wait(TIMEOUT_S)
+        wait_for("no chunk daemon is up", lambda: all(node["state"] != "up" for node in self.json("status")["nodes"]))
+
+        for machine in self.chunkds:
+            disks = tomllib.loads((self._settings(machine) / "chunkd.toml").read_text())["data"]
+            disks += [str(self.site.folder(f"{machine.name}/disk-{number}")) for number in range(1, count)]
+            self.chunkds[machine] = self._start_server(machine, "chunkd", model | {"DFS_CHUNKD__DATA": json.dumps(disks)})
+        self._wait_for_servers()
+
+    def _wait_for_servers(self) -> None:
         def all_serve() -> bool:
             status = self.json("status")
             voters = sum(master["voter"] for master in status["masters"])
@@ -55,8 +84,6 @@ class Installed(Dfs):
             return bool(voters == COPIES and daemons == len(self.storage()))
 
         wait_for("all masters vote and all chunk daemons are up", all_serve)
-        # The machines share a disk, so a client could open the daemons' files.
-        self.environment["DFS_CLIENT__LOCAL_READS"] = "false"
 
     def client(self, machine: Machine, path: Path, options: Sequence[str]) -> Sequence[object]:
         self._set_up(machine, "join", self._token("client"))
@@ -82,8 +109,13 @@ class Installed(Dfs):
 
     def _start_servers(self, machine: Machine) -> None:
         for role in self._roles(machine):
-            config = self._settings(machine) / f"{role}.toml"
-            machine.start(f"{machine.name}-{role}", self.programs / f"dfs-{role}", "--config", config)
+            server = self._start_server(machine, role, {})
+            if role == "chunkd":
+                self.chunkds[machine] = server
+
+    def _start_server(self, machine: Machine, role: str, variables: dict[str, str]) -> "subprocess.Popen[bytes]":
+        command = [self.programs / f"dfs-{role}", "--config", self._settings(machine) / f"{role}.toml"]
+        return machine.start(f"{machine.name}-{role}", *command, env=os.environ | variables)
 
 
 class Local(Dfs):

@@ -12,7 +12,9 @@ pytestmark = pytest.mark.needs("fio", "cc", "make", "git", "curl", "smbd", "smbc
 # Options, and a row that comes late in their output.
 CASES = {
     "programs": (["--programs", "--rows", "small"], "s3_remove.small"),
-    "scale_out": (["--scale-out", "--rows", "servers,clients"], "clients.strided_read"),
+    "scale_out": (["--scale-out", "--rows", "servers,clients,repair"], "repair.lost_machine"),
+    "slow_disks": (["--slow-disks"], "disks.eight_files_read"),
+    "many_mounts": (["--many-mounts"], "shared.16.remove"),
     "micro": (["--micro"], "overwrite_own"),
     "builds": (["--against", PROGRAMS, "--profile", "production", "--interleave"], "small_files_geomean"),
     "delay": (["--profile", "1ms", "--two-mounts", "--rows", "handoff"], "handoff"),
