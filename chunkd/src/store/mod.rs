@@ -414,10 +414,12 @@ impl Store {
     /// space.
     #[must_use]
     pub fn should_throttle(&self) -> bool {
-        let lately = Duration::from_millis(SERVED_LATELY_MS);
         let space = self.0.dirs.totals();
-        self.0.served.lock().is_some_and(|served| served.elapsed() < lately)
-            && space.free_bytes >= space.total_bytes / 10
+        self.has_clients() && space.free_bytes >= space.total_bytes / 10
+    }
+
+    fn has_clients(&self) -> bool {
+        self.0.served.lock().is_some_and(|served| served.elapsed() < Duration::from_millis(SERVED_LATELY_MS))
     }
 
     /// Every chunk that has a file, by number.

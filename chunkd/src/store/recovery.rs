@@ -172,7 +172,11 @@ pub enum VerifyError {
 ///
 /// # Errors
 /// It is damaged, or the disk fails.
-pub fn verify(file: &dyn DiskFile, chunk: ChunkId) -> Result<(u64, u32), VerifyError> {
+pub fn verify(
+    file: &dyn DiskFile,
+    chunk: ChunkId,
+    on_progress: &dyn Fn(),
+) -> Result<(u64, u32), VerifyError> {
     let file_len = file.len()?;
     if file_len < (FILE_HEADER + TRAILER) as u64 {
         return Err(VerifyError::TooShort);
@@ -187,6 +191,7 @@ pub fn verify(file: &dyn DiskFile, chunk: ChunkId) -> Result<(u64, u32), VerifyE
     }
 
     let mut scan = Scan::new(file, chunk, file_len);
+    scan.window.on_progress = on_progress;
     scan.run()?;
     if !scan.seal {
         return Err(VerifyError::DamagedRecord { offset: scan.length, position: scan.position });
@@ -209,8 +214,14 @@ pub fn verify(file: &dyn DiskFile, chunk: ChunkId) -> Result<(u64, u32), VerifyE
 ///
 /// # Errors
 /// One of them is damaged, or the disk fails.
-pub fn verify_up_to(file: &dyn DiskFile, chunk: ChunkId, last: &Entry) -> Result<(), VerifyError> {
+pub fn verify_up_to(
+    file: &dyn DiskFile,
+    chunk: ChunkId,
+    last: &Entry,
+    on_progress: &dyn Fn(),
+) -> Result<(), VerifyError> {
     let mut scan = Scan::new(file, chunk, last.end_position());
+    scan.window.on_progress = on_progress;
     scan.run()?;
     if scan.length != last.end() {
         return Err(VerifyError::DamagedRecord { offset: scan.length, position: scan.position });

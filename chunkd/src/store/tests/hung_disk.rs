@@ -1,6 +1,6 @@
 //! Tests with a hung disk: requests that need it fail, and no other request waits for it.
 
-use super::disk::TestDisk;
+use super::disk::{Point, TestDisk};
 use super::{ID, build, code, open, payload, record};
 use crate::store::disk_watchdog::HUNG;
 use crate::store::*;
@@ -150,4 +150,26 @@ async fn that_a_disk_hung_says_nothing_against_what_is_on_it() {
     drop(hanging);
     assert_eq!(found(), Some((false, false)));
     seal().await.expect("as good as before");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn the_scrubber_rests_after_a_slow_read_while_clients_are_served() {
+    const SLOW: Duration = Duration::from_millis(100);
+    let disk = TestDisk::default();
+    let store = start(&disk).await;
+    store.append(ChunkId(1), record(1, 0, payload(0, 100)), true).await.expect("appended");
+    store.serves_client();
+
+    disk.faults.at(Point::AfterOpen, || std::thread::sleep(SLOW));
+    let began = std::time::Instant::now();
+    let scrubbed = async {
+        while store.0.counters.scrubbed_bytes.get() == 0 {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+
+    tokio::select! {
+        () = store.scrub(None) => unreachable!("it does not end"),
+        () = soon(scrubbed) => assert!(began.elapsed() >= 20 * SLOW, "{:?}", began.elapsed()),
+    }
 }
