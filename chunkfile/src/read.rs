@@ -20,6 +20,8 @@ use std::ops::Range;
 /// From how many records on one long read (headers and payloads together) is cheaper than two for each
 /// record.
 const SPAN_RECORDS: usize = 8;
+/// The same for up to this many bytes from a record's start. Each read may wait in the disk's queue.
+const SPAN_BYTES: usize = 256 << 10;
 
 /// Bytes of a chunk.
 #[derive(Debug, PartialEq, Eq)]
@@ -182,8 +184,9 @@ impl ChunkFile<'_> {
 
         let start = first.entry.offset + first.payload.start as u64;
         let mut units = Vec::new();
-        let mut data = Vec::with_capacity(wanted.iter().map(|part| part.payload.len()).sum());
-        if wanted.len() > SPAN_RECORDS {
+        let length = wanted.iter().map(|part| part.payload.len()).sum();
+        let mut data = Vec::with_capacity(length);
+        if wanted.len() > SPAN_RECORDS || (first.payload.start == 0 && length <= SPAN_BYTES) {
             let from = first.entry.position;
             let span = last.entry.payload_position() + last.payload.end as u64 - from;
             let span = usize::try_from(span).map_err(|_| self.corrupt(offset, "its index"))?;

@@ -11,8 +11,8 @@ use std::time::Duration;
 const FIRST: u64 = 4 << 20;
 /// The lower bound of the estimate, however many daemons time out.
 const SLOWEST: u64 = 256 << 10;
-/// Shorter responses mostly measure latency, and give only a lower bound on bandwidth.
-const LONG: usize = 256 << 10;
+/// Fewer bytes mostly measure latency, and give only a lower bound on bandwidth.
+const LONG: u64 = 256 << 10;
 /// The longest time allowed for a slow link.
 const PATIENCE_MAX: Duration = Duration::from_secs(20);
 
@@ -77,17 +77,18 @@ impl Bandwidth {
 impl UnderWay<'_> {
     /// Updates the estimate from a response of `bytes` bytes.
     pub(crate) fn record_reply(&self, bytes: usize, took: Duration) {
-        let is_long = bytes >= LONG;
         let mut inner = self.bandwidth.lock();
         inner.received += bytes as u64;
 
         // Everything that has arrived meanwhile shared the link with this response.
-        let carried = if is_long { inner.received - self.received_before } else { bytes as u64 };
+        let carried = inner.received - self.received_before;
         let shown = u128::from(carried) * 1_000_000 / took.as_micros().max(1);
         let shown = u64::try_from(shown).unwrap_or(u64::MAX).max(SLOWEST);
-        if is_long {
-            // One daemon may be slow by itself, so each response lowers the estimate by half at most.
-            inner.rate = Some(inner.rate.map_or(shown, |rate| shown.max(rate / 2)));
+        if carried >= LONG {
+            // A quick response may be the first of a burst, and one daemon may be slow by itself. So a response
+            // lowers the estimate in proportion to its time, and by half at most.
+            let lowered = |rate: u64| rate - (rate as f64 * took.as_secs_f64().min(0.5)) as u64;
+            inner.rate = Some(inner.rate.map_or(shown, |rate| shown.max(lowered(rate))));
         } else if shown > inner.rate.unwrap_or(FIRST) {
             inner.rate = Some(shown);
         }
@@ -140,6 +141,27 @@ mod tests {
         // A distant daemon does not lower the estimate either.
         bandwidth.begin_request(4096).record_reply(4096, SECOND);
         assert_eq!(bandwidth.ahead(), 101 * BLOCK);
+    }
+
+    #[test]
+    fn the_first_responses_of_a_burst_hardly_lower_the_estimate() {
+        let bandwidth = Bandwidth::default();
+        bandwidth.begin_request(BLOCK).record_reply(1 << 20, SECOND / 100);
+        for request in [(); 3].map(|()| bandwidth.begin_request(LONG)) {
+            request.record_reply(LONG as usize, SECOND / 10);
+        }
+        assert!(bandwidth.rate() > 70 * BLOCK);
+    }
+
+    #[test]
+    fn many_short_responses_show_a_slow_link() {
+        const SHORT: u64 = 64 << 10;
+        let bandwidth = Bandwidth::default();
+        bandwidth.begin_request(SHORT).record_reply(SHORT as usize, SECOND / 1000);
+        for (nth, request) in (1..).zip([(); 32].map(|()| bandwidth.begin_request(SHORT))) {
+            request.record_reply(SHORT as usize, nth * SECOND / 64);
+        }
+        assert_eq!(bandwidth.rate(), 4 * BLOCK);
     }
 
     #[test]

@@ -48,6 +48,8 @@ struct Streams {
     reads: u64,
     /// By how much waits have widened the windows.
     widening: u64,
+    /// The same after the last read. A falling limit leaves it, or the link would idle while the window drains.
+    used_widening: u64,
     strides: Strides,
 }
 
@@ -146,8 +148,9 @@ impl ReadState {
         let known = streams.find(&read);
         let index = known.unwrap_or_else(|| streams.add(Stream::starting(&read, first_block, whole_files)));
         streams.all[index].last_read = now;
-        let widening = streams.widening.min(limits.waiting_stream - limits.stream);
+        let widening = streams.widening.min(streams.used_widening.max(limits.waiting_stream - limits.stream));
         streams.widening = widening.saturating_sub((read.end - read.start) / WIDENING);
+        streams.used_widening = streams.widening;
         let most = (limits.stream + widening).min(streams.share_of(limits.file));
 
         // Streams that are read in turn keep their distance too.

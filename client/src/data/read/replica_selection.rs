@@ -12,6 +12,7 @@ use dfs_proto::v1::{ReadReply, ReadRequest, Replica};
 use dfs_proto::{ChunkId, FsResult};
 use parking_lot::Mutex;
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -50,6 +51,8 @@ pub(crate) struct Peer {
     /// Requests in flight.
     outstanding: AtomicUsize,
     outstanding_bytes: AtomicU64,
+    /// The same by chunk. Those of one chunk wait for one disk.
+    chunk_bytes: Mutex<HashMap<ChunkId, u64>>,
     /// The time that it takes for a block, in microseconds. 0: not measured yet.
     block_micros: AtomicU64,
     latencies: Mutex<Latencies>,
@@ -66,15 +69,22 @@ fn millis(time: Duration) -> u64 {
 /// Counts a request as outstanding while it lives.
 struct Outstanding<'a> {
     peer: &'a Peer,
+    chunk: ChunkId,
     bytes: u64,
     /// These bytes and those that the daemon sends first.
     queued: u64,
 }
 
 impl<'a> Outstanding<'a> {
-    fn begin(peer: &'a Peer, bytes: u64) -> Self {
+    fn begin(peer: &'a Peer, chunk: ChunkId, bytes: u64) -> Self {
+        *peer.chunk_bytes.lock().entry(chunk).or_default() += bytes;
         peer.outstanding.fetch_add(1, Ordering::Relaxed);
-        Self { peer, bytes, queued: peer.outstanding_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes }
+        Self {
+            peer,
+            chunk,
+            bytes,
+            queued: peer.outstanding_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes,
+        }
     }
 
     /// Updates the daemon's time for a block, and returns it. None: a short read shows only latency.
@@ -95,6 +105,13 @@ impl Drop for Outstanding<'_> {
     fn drop(&mut self) {
         self.peer.outstanding.fetch_sub(1, Ordering::Relaxed);
         self.peer.outstanding_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+
+        if let Entry::Occupied(mut entry) = self.peer.chunk_bytes.lock().entry(self.chunk) {
+            *entry.get_mut() -= self.bytes;
+            if *entry.get() == 0 {
+                entry.remove();
+            }
+        }
     }
 }
 
@@ -113,6 +130,7 @@ impl Peer {
             next_link: AtomicUsize::new(0),
             outstanding: AtomicUsize::new(0),
             outstanding_bytes: AtomicU64::new(0),
+            chunk_bytes: Mutex::default(),
             block_micros: AtomicU64::new(0),
             latencies: Mutex::new(initial),
             penalty_ms: AtomicU64::new(0),
@@ -163,10 +181,13 @@ impl Peer {
         self.files.lock().clone()
     }
 
-    /// When a further block would arrive. `usual_micros`: the time for a block, if this daemon has sent none.
-    fn expected_wait(&self, usual_micros: u64) -> Duration {
+    /// When a further block of a chunk would arrive. `usual_micros`: the time for a block, if this daemon has
+    /// sent none. The chunk's disk has all of its reads, and its share of the others.
+    fn expected_wait(&self, chunk: ChunkId, disks: u64, usual_micros: u64) -> Duration {
         let measured = Some(self.block_micros.load(Ordering::Relaxed)).filter(|micros| *micros > 0);
-        let bytes = self.outstanding_bytes.load(Ordering::Relaxed) + BLOCK;
+        let of_chunk = self.chunk_bytes.lock().get(&chunk).copied().unwrap_or(0);
+        let bytes =
+            self.outstanding_bytes.load(Ordering::Relaxed) + of_chunk * disks.saturating_sub(1) + BLOCK;
         Duration::from_micros(measured.unwrap_or(usual_micros).saturating_mul(bytes) / BLOCK)
     }
 
@@ -249,7 +270,11 @@ impl Peers {
         let weight =
             |peer: &Peer| if home.is_some_and(|home| home.address == peer.address) { 1 } else { AFFINITY };
         let usual_micros = self.usual_block_micros.load(Ordering::Relaxed);
-        let wait = |peer: &Peer| peer.expected_wait(usual_micros).as_micros() / WAIT_STEP.as_micros();
+        let wait = |peer: &Peer| {
+            let replica = replicas.iter().find(|replica| replica.address == peer.address);
+            let wait = peer.expected_wait(chunk, replica.map_or(1, Replica::disk_count), usual_micros);
+            wait.as_micros() / WAIT_STEP.as_micros()
+        };
         rated.sort_by_cached_key(|(rating, peer)| (*rating, wait(peer), peer.cost() * weight(peer)));
         rated.into_iter().map(|(_, peer)| peer).collect()
     }
@@ -305,7 +330,7 @@ impl Peers {
     /// Sends a read to one daemon.
     pub(crate) async fn send_read(&self, peer: &Peer, request: ReadRequest) -> FsResult<ReadReply> {
         let began = self.env.clock.boot();
-        let outstanding = Outstanding::begin(peer, request.length.into());
+        let outstanding = Outstanding::begin(peer, ChunkId(request.chunk), request.length.into());
         let in_flight = self.bandwidth.begin_request(u64::from(request.length));
         let link = peer.link(&self.env, &self.handle);
         let files = self.short_circuit.is_some() && matches!(peer.files(), Locality::Unknown);
