@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// The time that data may wait in queues, beyond the shortest sync.
 const QUEUE_TIME: Duration = Duration::from_millis(500);
-const BUDGET_MIN: u64 = 2 * RECORD_MIN;
+const BUDGET_MIN: u64 = 2 * MEASURED_MIN;
 const BUDGET_MAX: u64 = 256 << 20;
 /// The budget of a client's first chunks.
 const UNMEASURED_BUDGET: u64 = 2 * RECORD_MAX as u64;
@@ -21,9 +21,9 @@ const SYNCS_PER_BUDGET: u64 = 4;
 /// A backlog is sent in this many records for each budget. On a slow path, long records would leave links idle
 /// while they are forwarded, and show progress too rarely.
 const RECORDS_PER_BUDGET: u64 = 8;
-const RECORD_MIN: u64 = 256 << 10;
+const RECORD_MIN: u64 = 128 << 10;
 /// A sync of fewer bytes shows only latency.
-const MEASURED_MIN: u64 = RECORD_MIN;
+const MEASURED_MIN: u64 = 256 << 10;
 /// For how long a slow sync counts against a chunk.
 const REMEMBERED: Duration = Duration::from_secs(10);
 

@@ -16,14 +16,14 @@ use std::time::Duration;
 const BACKLOG_WAIT: Duration = Duration::from_millis(100);
 /// The most stripes without a backlog, and with one before any rate is known.
 const STRIPES_FEW: u64 = 2;
-const STRIPES_FIRST: u64 = 4;
+const STRIPES_FIRST: u64 = 8;
 /// A chunk advances at the pace of its busiest replica. With one stripe for each disk, the others often idle.
-const STRIPES_PER_DISK: u64 = 2;
+const STRIPES_PER_DISK: u64 = 3;
 const STRIPES_MAX: u64 = 256;
 /// The buffer memory and the rate that each stripe needs. Behind a slow link, more stripes would only starve
 /// each other until they time out.
 const MEMORY_PER_STRIPE: u64 = 4 << 20;
-const RATE_PER_STRIPE: u64 = 3 << 19;
+const RATE_PER_STRIPE: u64 = 1 << 20;
 /// A stripe that is this many times slower than the mean gets no long records.
 const LAG_FACTOR: u64 = 3;
 /// A pool that has stored nothing for this long makes no progress.
