@@ -18,6 +18,10 @@ const USES_MIN: u32 = 8;
 const WASTED_MAX: u32 = 2;
 const BACKOFF: Duration = Duration::from_millis(100);
 const DOUBLINGS_MAX: u32 = 5;
+/// The leader grants and recalls about this many leases in the time of one synchronous change. A client that
+/// has taken more for each change leaves the directory's entries to the others for a while.
+const ENTRIES_PER_USE: u32 = 8;
+const ENTRIES_PAUSE: Duration = Duration::from_secs(10);
 const DIRECTORIES_MAX: NonZeroUsize = NonZeroUsize::new(256).expect("not zero");
 
 /// Events in quick succession.
@@ -52,6 +56,9 @@ struct Directory {
     changes: Streak,
     wasted: u32,
     not_before: Duration,
+    /// The entries that were taken in this time slice.
+    taken: u32,
+    no_entries_before: Duration,
 }
 
 /// The directories that this client has recently changed without their write lease.
@@ -75,6 +82,24 @@ impl ContendedDirs {
 
     pub fn wants_lease(&self, dir: InodeNo, now: Duration) -> bool {
         self.0.peek(&dir).is_some_and(|dir| dir.changes.is_long(now) && now >= dir.not_before)
+    }
+
+    pub fn wants_entries(&self, dir: InodeNo, now: Duration) -> bool {
+        self.0.peek(&dir).is_none_or(|dir| now >= dir.no_entries_before)
+    }
+
+    pub fn took_entries(&mut self, dir: InodeNo, count: usize) {
+        if let Some(dir) = self.0.get_mut(&dir) {
+            dir.taken = dir.taken.saturating_add(u32::try_from(count).unwrap_or(u32::MAX));
+        }
+    }
+
+    /// Records how many changes a time slice has made with the entries that it took.
+    pub fn entries_used(&mut self, dir: InodeNo, uses: u32, now: Duration) {
+        let Some(dir) = self.0.get_mut(&dir) else { return };
+        if std::mem::take(&mut dir.taken) > uses.max(USES_MIN).saturating_mul(ENTRIES_PER_USE) {
+            dir.no_entries_before = now + ENTRIES_PAUSE;
+        }
     }
 
     /// Records what a lease was worth. A refused request counts as a slice without uses.
@@ -114,5 +139,18 @@ mod tests {
 
         (0..WASTED_MAX).for_each(|_| dirs.slice_ended(dir, 1, now));
         assert!(!dirs.wants_lease(dir, now));
+    }
+
+    #[test]
+    fn a_client_takes_entries_only_while_it_uses_enough_of_them() {
+        let mut dirs = ContendedDirs::default();
+        let dir = InodeNo(5);
+        dirs.changed_synchronously(dir, Duration::ZERO, Duration::ZERO);
+        for (uses, goes_on) in [(256, true), (64, false)] {
+            dirs.took_entries(dir, 1024);
+            dirs.entries_used(dir, uses, Duration::ZERO);
+            assert_eq!(dirs.wants_entries(dir, GAP), goes_on);
+        }
+        assert!(dirs.wants_entries(dir, ENTRIES_PAUSE));
     }
 }

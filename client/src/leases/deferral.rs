@@ -48,9 +48,10 @@ impl Leases {
         held.was_downgraded &= held.kind == Kind::Read;
     }
 
-    /// Ends a time slice, and returns how many synchronous changes it has saved.
-    pub(crate) fn end_slice(&self, ino: InodeNo) -> Option<u32> {
-        Some(self.shard(ino).peek_mut(&ino)?.slice.take().filter(|slice| !slice.is_for_reader())?.worth())
+    /// Ends a time slice, and returns its uses and how many synchronous changes they are worth.
+    pub(crate) fn end_slice(&self, ino: InodeNo) -> Option<(u32, u32)> {
+        let slice = self.shard(ino).peek_mut(&ino)?.slice.take().filter(|slice| !slice.is_for_reader())?;
+        Some((slice.uses, slice.worth()))
     }
 
     /// How much longer a recall has to wait for a time slice.

@@ -69,7 +69,7 @@ pub(super) struct TimeSlice {
     /// For this long from the first use, readers wait even during a pause.
     turn: Duration,
     last_use: Duration,
-    uses: u32,
+    pub uses: u32,
 }
 
 impl TimeSlice {

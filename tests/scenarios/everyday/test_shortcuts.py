@@ -146,3 +146,16 @@ def test_work_on_a_teams_files_waits_for_few_of_them(cluster, name, prepare, wor
     before = waits(cluster, name, "permission") + waits(cluster, name, "open")
     as_user(work, team)
     assert waits(cluster, name, "permission") + waits(cluster, name, "open") - before < files / 3
+
+
+def test_a_small_part_of_a_large_directory_takes_few_leases(cluster):
+    writer, reader = (cluster.mount(name) / "large" for name in ("large-writer", "large-reader"))
+    writer.mkdir()
+    for number in range(3000):
+        (writer / str(number)).touch()
+    cluster.stop("large-writer")
+
+    leases = cluster.metric(cluster.leader(), "dfs_cluster_leases")
+    for number in range(150):
+        (reader / str(number)).stat()
+    assert 100 < cluster.metric(cluster.leader(), "dfs_cluster_leases") - leases < 300

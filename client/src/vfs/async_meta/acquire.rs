@@ -93,8 +93,10 @@ impl ClientState {
     /// Ends the time slice of a lease that is being returned.
     pub(in crate::vfs) fn end_time_slice(&self, ino: InodeNo) {
         let leases = self.session.leases();
-        if let Some(uses) = leases.end_slice(ino) {
-            self.async_meta.order().0.contended.slice_ended(ino, uses, leases.now());
+        if let Some((uses, worth)) = leases.end_slice(ino) {
+            let contended = &mut self.async_meta.order().0.contended;
+            contended.entries_used(ino, uses, leases.now());
+            contended.slice_ended(ino, worth, leases.now());
         }
     }
 
@@ -148,6 +150,10 @@ impl ClientState {
         change: Change,
     ) -> bool {
         let leases = self.session.leases();
+        if !self.async_meta.order().0.contended.wants_entries(dir, leases.now()) {
+            return false;
+        }
+
         let next = match leases.term(dir) {
             Some(term) => self.async_meta.order().next_page(dir, term, recall),
             None => recall.then_some(0),
@@ -190,6 +196,7 @@ impl ClientState {
         let Some(term) = leases.term(dir) else { return false };
         let mut order = self.async_meta.order();
         let has_write_lease = leases.may_write(dir);
+        order.0.contended.took_entries(dir, page.entries.len());
 
         // If another client reads the directory too, its entries stay shared for the rest of this lease term.
         let next = page.entries.last().filter(|_| has_write_lease && !page.end).map(|entry| entry.cookie);

@@ -30,6 +30,9 @@ const AHEAD_MAX: usize = 32;
 /// entries, which take the leader about as long as a lookup takes in all.
 const LOOKUPS_MIN: u64 = 3;
 const ENTRIES_PER_LOOKUP: u64 = 32;
+/// The first page of a larger directory also needs one for each so many further entries. Many clients may each
+/// use a small part of it, and every lease that they do not use costs a recall later.
+const FURTHER_ENTRIES_PER_LOOKUP: u64 = 8;
 /// A larger directory is not fetched ahead.
 const AHEAD_ENTRIES_MAX: u32 = 256;
 
@@ -114,7 +117,11 @@ impl Scans {
     /// The cookie of the page to fetch, if the lookups so far make that worthwhile.
     fn due_page(&mut self, dir: InodeNo, term: LeaseTerm, entries: u64, lookups_min: u64) -> Option<u64> {
         let lookups = self.lookups.get_mut(&dir).filter(|lookups| lookups.term == term)?;
-        if lookups.count < lookups_min.max(entries.min(DIR_PAGE_MAX.into()) / ENTRIES_PER_LOOKUP) {
+        let in_page = entries.min(DIR_PAGE_MAX.into());
+        let further = if lookups.cookie == Some(0) { entries - in_page } else { 0 };
+        if lookups.count
+            < lookups_min.max(in_page / ENTRIES_PER_LOOKUP + further / FURTHER_ENTRIES_PER_LOOKUP)
+        {
             return None;
         }
         lookups.count = 0;
