@@ -4,6 +4,7 @@ import os
 
 import pytest
 
+from harness.actor import Actor
 from harness.basics import run
 
 from .mounts import AS_USER, OWN_PID_NAMESPACE, USER, WITHOUT_PTRACE
@@ -37,6 +38,24 @@ def test_an_xattr_is_readable_once_a_written_file_allows_it(file, change):
             assert os.getxattr(written.fileno(), "user.note") == b"text"
         finally:
             os.seteuid(0)
+
+
+@pytest.mark.parametrize(
+    ("flags", "call", "arguments"),
+    [(0, os.write, [b"two"]), (os.O_APPEND, os.write, [b"two"]), (0, os.ftruncate, [1]), (0, os.posix_fallocate, [0, 100])],
+)
+def test_a_change_clears_a_set_id_bit_that_another_mount_has_just_set(new_mount, cleanup, file, flags, call, arguments):
+    file.chmod(0o666)
+    _, top = new_mount()
+    program = Actor({})
+    cleanup.callback(program.kill)
+    program(os.setuid, USER)
+    descriptor = program(os.open, str(top / "file"), os.O_WRONLY | flags)
+    program(os.write, descriptor, b"one")
+
+    file.chmod(0o4777)
+    program(call, descriptor, *arguments)
+    assert file.stat().st_mode & 0o7777 == 0o777
 
 
 def test_capabilities_apply_without_ptrace(new_mount, file):

@@ -112,7 +112,7 @@ impl Client {
         let stored = index.as_deref().unwrap_or(data);
 
         let _counted = self.inner.files.state(ino).map(|state| Arc::clone(&state.write_backs));
-        let write = pin!(self.inner.write_under(ino, offset, stored, Under::AnyLease(leases)));
+        let write = pin!(self.inner.write_under(ino, offset, stored, Under::AnyLease(leases), || ()));
         self.fence(ino).cancel_change(write).await?;
         if index.is_some() {
             self.inner.record_header(ino, data);
@@ -139,13 +139,13 @@ impl Client {
         inner.await_version(&file.state).await?;
         inner.check_mutable(ino, u64::MAX).await?;
 
-        let loses = inner.loses_privileges(file, privileges);
-        inner.mark_written(file, privileges, loses);
         loop {
             inner.settle_lost(ino).await?;
             // No other client can move the end while this client holds the write lease.
             inner.lease_for_writing(ino).await?;
             inner.check_mutable(ino, u64::MAX).await?;
+            let loses = inner.loses_privileges(file, privileges);
+            inner.mark_written(file, privileges, loses);
 
             // Recovery moves the end, so it must be over before the size is read.
             let term = leases.term(ino).filter(|_| leases.lost_at(ino).is_none());
@@ -182,10 +182,14 @@ impl ClientState {
         self.await_version(&file.state).await?;
         self.check_mutable(file.ino, offset).await?;
         check_end(offset, data.len() as u64)?;
-        let loses = self.loses_privileges(file, privileges);
-        self.mark_written(file, privileges, loses);
-        let leases = self.session.leases();
-        self.write_under(file.ino, offset, data, Under::WriteLease(leases)).await?;
+
+        // Another client may set privileges until the lease arrives.
+        let mut loses = false;
+        let mark = || {
+            loses |= self.loses_privileges(file, privileges);
+            self.mark_written(file, privileges, loses);
+        };
+        self.write_under(file.ino, offset, data, Under::WriteLease(self.session.leases()), mark).await?;
         file.state.write_pattern.lock().wrote(offset..offset + data.len() as u64);
         self.settle_write(file, loses).await
     }
@@ -200,13 +204,21 @@ impl ClientState {
     }
 
     /// Buffers data under write leases, so that it is not visible here before it could be visible to other
-    /// clients.
-    async fn write_under(&self, ino: InodeNo, offset: u64, data: &[u8], under: Under<'_>) -> DataResult<()> {
+    /// clients. `prepare` runs before each attempt.
+    async fn write_under(
+        &self,
+        ino: InodeNo,
+        offset: u64,
+        data: &[u8],
+        under: Under<'_>,
+        mut prepare: impl FnMut(),
+    ) -> DataResult<()> {
         let mut done = 0;
         loop {
             if matches!(under, Under::WriteLease(_)) {
                 self.take_credit(ino, offset, data.len()).await?;
             }
+            prepare();
             done += self.data.writer.write(ino, offset + done as u64, &data[done..], under).await?;
             if done == data.len() {
                 return Ok(());
