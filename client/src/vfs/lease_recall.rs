@@ -376,6 +376,11 @@ impl ClientState {
                     }
                     self.cache.put_attr(&ticket, attr);
                 }
+
+                // The other writers have committed, and `st_blocks` would lack the data between theirs.
+                if had_ranges && kind == LeaseKind::LeaseRead {
+                    Box::pin(self.flush_if_dirty(ino)).await?;
+                }
                 Ok(())
             }
             other => Err(unexpected(&other)),

@@ -93,6 +93,19 @@ def test_stat_shows_every_write_and_time_never_goes_back(cluster, paths, files):
     assert len(set(times)) == 18
 
 
+@pytest.mark.parametrize(("length", "count"), [(MIB, 12), (RECORD, 900)])
+def test_stat_counts_every_writers_blocks(paths, length, count):
+    files = [os.open(path, os.O_WRONLY | os.O_CREAT) for path in paths]
+    for number in range(count):
+        os.pwrite(files[number % MOUNTS], CONTENT[:length], number * length)
+
+    for file in files:
+        assert [path.stat().st_blocks * 512 >= count * length for path in paths] == [True] * MOUNTS
+        os.fsync(file)
+        os.close(file)
+    assert paths[0].stat().st_blocks * 512 == pytest.approx(count * length, abs=PAGE)
+
+
 def test_the_last_of_overlapping_writes_wins(cluster, paths, files):
     expected = bytearray(share(cluster, files))
     draw = random.Random(2)
