@@ -53,9 +53,9 @@ FULL_TIMEOUTS = {
     "bytes/stress": 1800,
 }
 
-PYTHON_PACKAGES = ["pytest==9.2.0", "pytest-xdist==3.9.0", "boto3==1.45.8", "playwright==1.66.1", "grpcio==1.86.1"]
+PYTHON_PACKAGES = ["pytest==9.2.0", "pytest-xdist==3.9.0", "boto3==1.45.15", "playwright==1.66.1", "grpcio==1.86.1"]
 PYTHON_PACKAGES += ["pyyaml==6.0.5"]
-AXE = ["axe-core@4.11.0"]
+AXE = ["axe-core@4.14.2"]
 PACKAGES = {
     "fusermount3": "fuse3",
     "sqlite3": "sqlite3",

@@ -14,8 +14,8 @@ from .paths import CACHE
 
 TOOLS = CACHE / "tools"
 INSTALL_SECONDS = 1800
-PYTHON_LINTERS = ["ruff==0.17.8", "mypy==2.5.0"]
-SCRIPT_LINTERS = ["eslint@9.39.1", "@eslint/js@9.39.1", "typescript@5.9.3"]
+PYTHON_LINTERS = ["ruff==0.17.9", "mypy==2.5.0"]
+SCRIPT_LINTERS = ["eslint@10.17.0", "@eslint/js@10.0.1", "typescript@7.1.2"]
 FORMATTERS = ["@bufbuild/buf@1.76.0", "prettier@3.10.3"]
 UNITS = Path("/lib/systemd/system")
 # Debian starts these on all addresses when it installs them. The tests run their own.
@@ -89,6 +89,11 @@ def conda(name: str, version: str, program: str | None = None) -> None:
     os.environ["PATH"] += f"{os.pathsep}{prefix / 'bin'}"
 
 
+def rust_target(target: str) -> bool:
+    """Installs Rust's standard library for another machine, and says whether it is there."""
+    return _install(f"Rust for {target}", ["rustup", "target", "add", target])
+
+
 def crate(name: str) -> None:
     """Puts the pinned version of a Rust program on PATH."""
     version = CRATES[name]
@@ -121,7 +126,8 @@ def npm_packages(packages: list[str]) -> Path:
     """Installs pinned packages, and returns their directory of modules."""
     prefix = TOOLS / "-".join(packages).replace("/", "-")
     complete = prefix / "complete"
-    debian({"npm": "npm"}, recommends=False)
+    if not shutil.which("npm"):
+        conda("nodejs", "26", "npm")
     install = ["npm", "install", "--silent", "--ignore-scripts", "--no-audit", "--no-fund", "--prefix", str(prefix), *packages]
     if not complete.exists() and _install(" ".join(packages), install):
         complete.touch()
