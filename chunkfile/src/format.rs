@@ -419,7 +419,7 @@ impl Trailer {
         let mut next = 0;
         let mut previous_end = FILE_HEADER as u64;
         let mut index = Vec::with_capacity(bytes.len() / INDEX_ENTRY);
-        for entry in bytes.chunks_exact(INDEX_ENTRY) {
+        for entry in bytes.as_chunks::<INDEX_ENTRY>().0 {
             let mut fields = Fields(entry);
             let entry = Entry { offset: fields.u64(), position: fields.u64(), length: fields.u32() };
             let has_valid_length = (1..=RECORD_MAX).contains(&(entry.length as usize));

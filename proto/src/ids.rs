@@ -38,20 +38,34 @@ macro_rules! number {
     };
 }
 
-number!(/// An inode's number, unique for the life of a cluster. The root directory is 1.
-    InodeNo(u64));
-number!(/// A chunk's number, unique for the life of a cluster.
-    ChunkId(u64));
-number!(/// A chunk daemon's number: random, made at its first start, kept in its data directories.
-    NodeId(u64));
-number!(/// A client session's number, unique for the life of a cluster.
-    SessionId(u64));
-number!(/// How often the right to append to a chunk was withdrawn. A new chunk has epoch 1.
-    Epoch(u32));
-number!(/// A position, in bytes.
-    ByteOffset(u64));
-number!(/// A length, in bytes.
-    ByteLen(u64));
+number!(
+    /// An inode's number, unique for the life of a cluster. The root directory is 1.
+    InodeNo(u64)
+);
+number!(
+    /// A chunk's number, unique for the life of a cluster.
+    ChunkId(u64)
+);
+number!(
+    /// A chunk daemon's number: random, made at its first start, kept in its data directories.
+    NodeId(u64)
+);
+number!(
+    /// A client session's number, unique for the life of a cluster.
+    SessionId(u64)
+);
+number!(
+    /// How often the right to append to a chunk was withdrawn. A new chunk has epoch 1.
+    Epoch(u32)
+);
+number!(
+    /// A position, in bytes.
+    ByteOffset(u64)
+);
+number!(
+    /// A length, in bytes.
+    ByteLen(u64)
+);
 
 impl InodeNo {
     /// The root directory.

@@ -163,7 +163,7 @@ pub(super) struct FileState {
 
 impl FileState {
     pub fn writer_released(&self) {
-        let _none_left = self.writers.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1));
+        let _none_left = self.writers.try_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1));
     }
 
     pub fn has_writer(&self) -> bool {

@@ -137,7 +137,7 @@ async fn serve(caller: &Caller, target: &Target, request: Request) -> S3Result<R
         is_version_2: claim.as_ref().is_some_and(|claim| claim.is_version_2),
         is_verified: Arc::clone(&is_verified),
     };
-    let library = configure_library(service, claim, admission);
+    let library = configure_library(service, claim, admission, request.headers());
     let response = library.call(request).await.map_err(|_| s3_error!(InternalError))?;
 
     // A denial by the masters has the same status.
@@ -162,11 +162,23 @@ async fn identify(caller: &Caller, claim: Option<&Claim>) -> S3Result<Service> {
     Ok(Service { gateway, tenant, is_anonymous: true })
 }
 
-fn configure_library(service: Service, claim: Option<Claim>, admission: request::Admission) -> S3Service {
+fn configure_library(
+    service: Service,
+    claim: Option<Claim>,
+    admission: request::Admission,
+    headers: &hyper::HeaderMap,
+) -> S3Service {
     let secret_key = service.tenant.delegation.access_key().secret_key;
     let mut config = S3Config::default();
     config.xml_max_body_size = request::XML_BYTES_MAX;
     config.post_object_max_file_size = 0;
+    config.put_object_max_size = None;
+    config.normalize_content_length = false;
+    // A link of version 2 does not cover the parameter `x-id`, so that must not select the call.
+    config.enable_sig_v2 = true;
+    config.operation_id_routing = false;
+    // `signature::claim` has checked the headers that were sent. The others come from the signed query.
+    config.unsigned_amz_header_allowlist = headers.keys().map(ToString::to_string).collect();
 
     let mut builder = S3ServiceBuilder::new(service);
     builder.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));

@@ -37,6 +37,7 @@ impl Hasher {
             crc64nvme: is("crc64nvme").then(Checksum::new),
             sha1: is("sha1").then(Checksum::new),
             sha256: is("sha256").then(Checksum::new),
+            ..ChecksumHasher::default()
         })
     }
 
@@ -110,6 +111,7 @@ pub fn checksum_fields(checksum: Option<&(String, String)>) -> dto::Checksum {
         checksum_sha1: by("sha1"),
         checksum_sha256: by("sha256"),
         checksum_type: checksum.map(|(_, sum)| dto::ChecksumType::from_static(checksum_type(sum))),
+        ..dto::Checksum::default()
     }
 }
 

@@ -12,6 +12,8 @@
 //!
 //! What openraft calls a snapshot is a *checkpoint* in this crate.
 
+#![expect(clippy::result_large_err, reason = "openraft's own errors")]
+
 mod checkpointer;
 mod codec;
 pub mod commands;

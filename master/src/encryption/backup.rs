@@ -40,9 +40,8 @@ impl Encoder {
     pub fn encode(&mut self, plaintext: &[u8], last: bool) -> Vec<u8> {
         let mut out = std::mem::take(&mut self.header);
         self.pending.extend_from_slice(plaintext);
-        let full = self.pending.chunks_exact(SEGMENT);
-        let rest = full.remainder();
-        for segment in full.chain(last.then_some(rest)) {
+        let (full, rest) = self.pending.as_chunks::<SEGMENT>();
+        for segment in full.iter().map(<[u8; SEGMENT]>::as_slice).chain(last.then_some(rest)) {
             self.cipher.encrypt(nonce(self.index), &[], segment, &mut out);
             self.index += 1;
         }

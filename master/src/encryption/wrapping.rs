@@ -25,8 +25,8 @@ pub struct WrappingKey(pub(super) [u8; KEY_LEN]);
 /// A new key or salt.
 pub fn random_key(env: &Env) -> [u8; KEY_LEN] {
     let mut key = [0; KEY_LEN];
-    for word in key.chunks_exact_mut(8) {
-        word.copy_from_slice(&env.random().to_le_bytes());
+    for word in key.as_chunks_mut().0 {
+        *word = env.random().to_le_bytes();
     }
     key
 }

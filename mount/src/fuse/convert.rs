@@ -4,7 +4,7 @@ use bytes::Bytes;
 use dfs_client::OpenFlags;
 use dfs_proto::v1::{Attr, Kind, Lock, Timestamp, lock};
 use dfs_proto::{FsError, FsResult, v1::ErrorCode};
-use fuser::{FileAttr, FileType, LockOwner, TimeOrNow};
+use fuser::{FileAttr, FileType, LockOwner, LockType, TimeOrNow};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
@@ -44,14 +44,14 @@ pub fn file_type(kind: i32) -> FsResult<FileType> {
 }
 
 /// The kind of inode that mknod(2) asks for.
-pub fn kind_of_mode(mode: u32) -> FsResult<Kind> {
-    match mode & libc::S_IFMT {
-        0 | libc::S_IFREG => Ok(Kind::File),
-        libc::S_IFCHR => Ok(Kind::Char),
-        libc::S_IFBLK => Ok(Kind::Block),
-        libc::S_IFIFO => Ok(Kind::Fifo),
-        libc::S_IFSOCK => Ok(Kind::Socket),
-        _ => Err(ErrorCode::ErrorInvalid.into()),
+pub fn mknod_kind(kind: FileType) -> FsResult<Kind> {
+    match kind {
+        FileType::RegularFile => Ok(Kind::File),
+        FileType::CharDevice => Ok(Kind::Char),
+        FileType::BlockDevice => Ok(Kind::Block),
+        FileType::NamedPipe => Ok(Kind::Fifo),
+        FileType::Socket => Ok(Kind::Socket),
+        FileType::Directory | FileType::Symlink => Err(ErrorCode::ErrorInvalid.into()),
     }
 }
 
@@ -101,33 +101,40 @@ pub fn open_flags(flags: i32) -> OpenFlags {
     }
 }
 
-/// An fcntl lock on the bytes from `range.0` to `range.1` inclusive; `None` if `typ` is not a lock type.
-pub fn file_lock(owner: LockOwner, range: (u64, u64), typ: i32, pid: u32) -> Option<Lock> {
-    Some(Lock {
+/// An fcntl lock on the bytes from `range.0` to `range.1` inclusive.
+pub fn file_lock(owner: LockOwner, range: (u64, u64), typ: LockType, pid: u32) -> Lock {
+    Lock {
         owner: owner.0,
         start: range.0.min(RANGE_LOCK_END),
         end: range.1.min(RANGE_LOCK_END),
-        r#type: lock_type(typ)?.into(),
+        r#type: lock_type(typ).into(),
         pid,
         ..Lock::default()
-    })
+    }
 }
 
-/// An flock; `None` if `typ` is not a lock type.
-pub fn flock(owner: LockOwner, typ: i32, pid: u32) -> Option<Lock> {
+/// An flock.
+pub fn flock(owner: LockOwner, typ: LockType, pid: u32) -> Lock {
     // The kernel gives an open file's flock and OFD locks one owner. With its own, the flock is in no
     // deadlock cycle.
-    let lock = file_lock(LockOwner(!owner.0), (0, 0), typ, pid)?;
-    Some(Lock { start: FLOCK_RANGE.0, end: FLOCK_RANGE.1, ..lock })
+    let lock = file_lock(LockOwner(!owner.0), (0, 0), typ, pid);
+    Lock { start: FLOCK_RANGE.0, end: FLOCK_RANGE.1, ..lock }
 }
 
-/// The type of a lock; `None` when it is none.
-pub fn lock_type(typ: i32) -> Option<lock::Type> {
+const fn lock_type(typ: LockType) -> lock::Type {
     match typ {
-        libc::F_RDLCK => Some(lock::Type::Read),
-        libc::F_WRLCK => Some(lock::Type::Write),
-        libc::F_UNLCK => Some(lock::Type::Unlock),
-        _ => None,
+        LockType::Read => lock::Type::Read,
+        LockType::Write => lock::Type::Write,
+        LockType::Unlock => lock::Type::Unlock,
+    }
+}
+
+/// The FUSE library's name for a type of lock.
+pub const fn kernel_lock_type(typ: lock::Type) -> LockType {
+    match typ {
+        lock::Type::Read => LockType::Read,
+        lock::Type::Write => LockType::Write,
+        lock::Type::Unlock => LockType::Unlock,
     }
 }
 
@@ -155,9 +162,9 @@ mod tests {
             assert!(file_type(kind).is_ok());
         }
         assert!(file_type(0).is_err() && file_type(99).is_err());
-        assert_eq!(kind_of_mode(libc::S_IFIFO | 0o644), Ok(Kind::Fifo));
-        assert_eq!(kind_of_mode(0o644), Ok(Kind::File));
-        assert!(kind_of_mode(libc::S_IFDIR).is_err() && kind_of_mode(libc::S_IFLNK).is_err());
+        assert_eq!(mknod_kind(FileType::NamedPipe), Ok(Kind::Fifo));
+        assert_eq!(mknod_kind(FileType::RegularFile), Ok(Kind::File));
+        assert!(mknod_kind(FileType::Directory).is_err() && mknod_kind(FileType::Symlink).is_err());
     }
 
     #[test]
@@ -174,21 +181,25 @@ mod tests {
 
     #[test]
     fn locks_to_the_end_survive_the_way_to_the_master_and_back() {
-        let end = |end| file_lock(LockOwner(1), (0, end), libc::F_WRLCK, 0).expect("a lock").end;
+        let end = |end| file_lock(LockOwner(1), (0, end), LockType::Write, 0).end;
         assert_eq!(kernel_lock_end(end(LOCK_TO_END)), LOCK_TO_END);
         assert_eq!(kernel_lock_end(u64::MAX), LOCK_TO_END);
         assert_eq!((end(5), kernel_lock_end(5)), (5, 5));
-        for typ in [libc::F_RDLCK, libc::F_WRLCK, libc::F_UNLCK] {
-            assert_eq!(lock_type(typ).map(lock_number), Some(typ));
+        for (typ, number) in [
+            (LockType::Read, libc::F_RDLCK),
+            (LockType::Write, libc::F_WRLCK),
+            (LockType::Unlock, libc::F_UNLCK),
+        ] {
+            assert_eq!(kernel_lock_type(lock_type(typ)), typ);
+            assert_eq!(lock_number(lock_type(typ)), number);
         }
-        assert_eq!(lock_type(77), None);
     }
 
     #[test]
     fn the_two_kinds_of_lock_conflict_only_with_those_of_old_clients() {
-        let range = |start, end| file_lock(LockOwner(1), (start, end), libc::F_WRLCK, 0).expect("a lock");
+        let range = |start, end| file_lock(LockOwner(1), (start, end), LockType::Write, 0);
         let overlap = |a: &Lock, b: &Lock| a.start <= b.end && b.start <= a.end;
-        let whole = flock(LockOwner(1), libc::F_WRLCK, 0).expect("a lock");
+        let whole = flock(LockOwner(1), LockType::Write, 0);
         let old = Lock { start: 0, end: u64::MAX, ..Lock::default() };
         for range in [range(0, 0), range(0, LOCK_TO_END), range(LOCK_TO_END, LOCK_TO_END)] {
             assert!(range.start <= range.end && range.owner != whole.owner);

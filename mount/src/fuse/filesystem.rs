@@ -2,7 +2,7 @@
 //! [`super::ops`].
 
 use super::caller::Caller;
-use super::convert::{file_lock, flock, kind_of_mode, name, time_change};
+use super::convert::{file_lock, flock, mknod_kind, name, time_change};
 use super::interrupt::InterruptPolicy;
 use super::metrics::{Measured, measure};
 use super::ops::dirs::Dir;
@@ -13,16 +13,16 @@ use super::state::Dfs;
 use crate::kernel_cache::dir_cache::DirCacheMode;
 use dfs_proto::v1::{self, Kind};
 use fuser::{
-    AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, FopenFlags, InitFlags,
-    IoctlFlags, KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
-    ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen,
-    ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, RequestId, StatxMask, TimeOrNow, WriteFlags,
+    AccessFlags, CopyFileRangeFlags, Errno, FallocateFlags, FileHandle, FileType, Filesystem, FopenFlags,
+    InitFlags, IoctlFlags, KernelConfig, LockOwner, LockType, Mode, OpenFlags, Owner, RenameFlags, ReplyAttr,
+    ReplyCopyFileRange, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry,
+    ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request,
+    RequestId, SecurityContext, SetAttr, StatxMask, Whence, WriteFlags, XattrFlags,
 };
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::atomic::Ordering;
-use std::time::SystemTime;
 
 impl Dfs {
     /// Records a request's arrival, and measures it. The result must live until the callback returns.
@@ -67,7 +67,6 @@ impl Filesystem for Dfs {
         request: &Request,
         node: fuser::INodeNo,
         _handle: Option<FileHandle>,
-        _flags: u32,
         _mask: StatxMask,
         reply: ReplyStatx,
     ) {
@@ -79,24 +78,15 @@ impl Filesystem for Dfs {
         &self,
         request: &Request,
         node: fuser::INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        atime: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
+        changes: SetAttr,
         handle: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _flags: Option<BsdFileFlags>,
         _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
         let _callback = self.begin(request, "setattr");
         let _call = self.0.begin_change(request);
         let earlier = self.0.writes_before(request, self.inode(node));
+        let SetAttr { mode, uid, gid, size, atime, mtime, .. } = changes;
         let (atime, atime_now) = time_change(atime);
         let (mtime, mtime_now) = time_change(mtime);
         let file = handle.filter(|_| size.is_some()).and_then(|handle| self.0.files.get(handle));
@@ -112,7 +102,7 @@ impl Filesystem for Dfs {
             ino: self.inode(node).get(),
             // chown(2) with -1 for both; nothing else changes nothing.
             kill_priv: mode.is_none() && uid.is_none() && gid.is_none() && size.is_none() && !times,
-            mode: mode.map(|mode| mode & 0o7777),
+            mode: mode.map(|mode| mode.bits().into()),
             uid,
             gid,
             size,
@@ -151,20 +141,22 @@ impl Filesystem for Dfs {
         request: &Request,
         parent: fuser::INodeNo,
         child: &OsStr,
-        mode: u32,
-        umask: u32,
+        kind: FileType,
+        mode: Mode,
+        umask: Mode,
         rdev: u32,
         owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let _callback = self.begin(request, "mknod");
         let _call = self.0.begin_naming(request, true);
-        let create = kind_of_mode(mode).map(|kind| v1::Create {
+        let create = mknod_kind(kind).map(|kind| v1::Create {
             parent: self.inode(parent).get(),
             name: name(child),
             kind: kind.into(),
-            mode: mode & 0o7777,
-            umask,
+            mode: mode.bits().into(),
+            umask: umask.bits().into(),
             rdev,
             exclusive: true,
             ..v1::Create::default()
@@ -177,9 +169,10 @@ impl Filesystem for Dfs {
         request: &Request,
         parent: fuser::INodeNo,
         child: &OsStr,
-        mode: u32,
-        umask: u32,
+        mode: Mode,
+        umask: Mode,
         owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let _callback = self.begin(request, "mkdir");
@@ -188,8 +181,8 @@ impl Filesystem for Dfs {
             parent: self.inode(parent).get(),
             name: name(child),
             kind: Kind::Dir.into(),
-            mode: mode & 0o7777,
-            umask,
+            mode: mode.bits().into(),
+            umask: umask.bits().into(),
             exclusive: true,
             ..v1::Create::default()
         };
@@ -215,6 +208,7 @@ impl Filesystem for Dfs {
         child: &OsStr,
         target: &Path,
         owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let _callback = self.begin(request, "symlink");
@@ -290,11 +284,12 @@ impl Filesystem for Dfs {
         request: &Request,
         parent: fuser::INodeNo,
         child: &OsStr,
-        mode: u32,
-        umask: u32,
-        flags: i32,
+        mode: Mode,
+        umask: Mode,
+        OpenFlags(flags): OpenFlags,
         _kill_suid_gid: bool,
         owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let _callback = self.begin(request, "create");
@@ -303,8 +298,8 @@ impl Filesystem for Dfs {
             parent: self.inode(parent).get(),
             name: name(child),
             kind: Kind::File.into(),
-            mode: mode & 0o7777,
-            umask,
+            mode: mode.bits().into(),
+            umask: umask.bits().into(),
             exclusive: flags & libc::O_EXCL != 0,
             open: true,
             ..v1::Create::default()
@@ -316,11 +311,12 @@ impl Filesystem for Dfs {
         &self,
         request: &Request,
         parent: fuser::INodeNo,
-        mode: u32,
-        umask: u32,
-        flags: i32,
+        mode: Mode,
+        umask: Mode,
+        OpenFlags(flags): OpenFlags,
         _kill_suid_gid: bool,
         owner: Owner,
+        _labels: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let _callback = self.begin(request, "tmpfile");
@@ -329,8 +325,8 @@ impl Filesystem for Dfs {
         let create = v1::Create {
             parent: self.inode(parent).get(),
             kind: Kind::File.into(),
-            mode: mode & 0o7777,
-            umask,
+            mode: mode.bits().into(),
+            umask: umask.bits().into(),
             open: true,
             anonymous: true,
             ..v1::Create::default()
@@ -573,8 +569,9 @@ impl Filesystem for Dfs {
         node: fuser::INodeNo,
         key: &OsStr,
         value: &[u8],
-        flags: i32,
+        flags: XattrFlags,
         _position: u32,
+        _kill_sgid: bool,
         reply: ReplyEmpty,
     ) {
         let _callback = self.begin(request, "setxattr");
@@ -624,8 +621,7 @@ impl Filesystem for Dfs {
         owner: LockOwner,
         start: u64,
         end: u64,
-        typ: i32,
-        pid: u32,
+        typ: LockType,
         reply: ReplyLock,
     ) {
         let _callback = self.begin(request, "getlk");
@@ -633,9 +629,7 @@ impl Filesystem for Dfs {
             return reply.error(Errno::EIO);
         }
         let ino = self.inode(node);
-        let Some(lock) = file_lock(owner, (start, end), typ, pid) else {
-            return reply.error(Errno::EINVAL);
-        };
+        let lock = file_lock(owner, (start, end), typ, 0);
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             fs.getlk(ino, lock, answer).await;
         });
@@ -649,15 +643,13 @@ impl Filesystem for Dfs {
         owner: LockOwner,
         start: u64,
         end: u64,
-        typ: i32,
+        typ: LockType,
         pid: u32,
         sleep: bool,
         reply: ReplyEmpty,
     ) {
         let _callback = self.begin(request, "setlk");
-        let Some(lock) = file_lock(owner, (start, end), typ, pid) else {
-            return reply.error(Errno::EINVAL);
-        };
+        let lock = file_lock(owner, (start, end), typ, pid);
         self.serve_lock(request, node, handle, v1::Lock { wait: sleep, ..lock }, LockKind::Range, reply);
     }
 
@@ -667,15 +659,13 @@ impl Filesystem for Dfs {
         node: fuser::INodeNo,
         handle: FileHandle,
         owner: LockOwner,
-        typ: i32,
+        typ: LockType,
         pid: u32,
         sleep: bool,
         reply: ReplyEmpty,
     ) {
         let _callback = self.begin(request, "flock");
-        let Some(lock) = flock(owner, typ, pid) else {
-            return reply.error(Errno::EINVAL);
-        };
+        let lock = flock(owner, typ, pid);
         self.serve_lock(request, node, handle, v1::Lock { wait: sleep, ..lock }, LockKind::Flock, reply);
     }
 
@@ -710,7 +700,7 @@ impl Filesystem for Dfs {
         handle: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
         let _callback = self.begin(request, "fallocate");
@@ -718,7 +708,7 @@ impl Filesystem for Dfs {
         let earlier = self.0.writes_before(request, self.inode(node));
         self.change(request, reply, move |fs, caller| async move {
             earlier.wait().await;
-            fs.fallocate(caller, handle, offset, length, mode).await
+            fs.fallocate(caller, handle, offset, length, mode.bits()).await
         });
     }
 
@@ -727,8 +717,8 @@ impl Filesystem for Dfs {
         request: &Request,
         _node: fuser::INodeNo,
         handle: FileHandle,
-        offset: i64,
-        whence: i32,
+        offset: u64,
+        whence: Whence,
         reply: ReplyLseek,
     ) {
         let _callback = self.begin(request, "lseek");
@@ -748,7 +738,7 @@ impl Filesystem for Dfs {
         to_offset: u64,
         length: u64,
         _flags: CopyFileRangeFlags,
-        reply: ReplyWrite,
+        reply: ReplyCopyFileRange,
     ) {
         let _callback = self.begin(request, "copy_file_range");
         let _call = self.0.begin_change(request);

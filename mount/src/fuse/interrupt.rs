@@ -86,6 +86,7 @@ refuse!(
     ReplyLock,
     ReplyXattr,
     ReplyLseek,
+    ReplyCopyFileRange,
     ReplyIoctl,
     ReplyDirectory,
     ReplyDirectoryPlus

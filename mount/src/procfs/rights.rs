@@ -129,7 +129,8 @@ mod tests {
     fn an_id_map_gives_the_outer_ids() {
         let map = "         0       1000          1\n         1     100000      65536\n";
         assert_eq!(parse_id_map(map), [1000..=1000, 100_000..=165_535]);
-        assert_eq!(parse_id_map("0 0 4294967295\n"), [0..=u32::MAX - 1]);
+        let all = 0..=u32::MAX - 1;
+        assert_eq!(parse_id_map("0 0 4294967295\n"), [all]);
         assert_eq!(parse_id_map("0 4294967295 1\n"), [], "an id that the reader's namespace lacks");
     }
 

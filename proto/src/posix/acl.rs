@@ -102,7 +102,7 @@ impl Acl {
         }
 
         let mut entries = Vec::with_capacity(rest.len() / ENTRY);
-        for entry in rest.chunks_exact(ENTRY) {
+        for entry in rest.as_chunks::<ENTRY>().0 {
             let short = |at: usize| u16::from_le_bytes([entry[at], entry[at + 1]]);
             let Some(tag) = Tag::from_code(short(0)) else {
                 return invalid("an ACL entry of an unknown kind");

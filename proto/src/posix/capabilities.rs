@@ -58,7 +58,8 @@ impl Capabilities {
     /// Capabilities that apply to every inode.
     #[must_use]
     pub fn for_all_ids(set: u32) -> Self {
-        Self { set, uids: vec![0..=u32::MAX], gids: vec![0..=u32::MAX] }
+        let all = 0..=u32::MAX;
+        Self { set, uids: vec![all.clone()], gids: vec![all] }
     }
 }
 
@@ -133,7 +134,8 @@ mod tests {
 
     fn container_root() -> Cred {
         let uids = vec![7..=7, 100..=199];
-        let gids = vec![300..=399];
+        let groups = 300..=399;
+        let gids = vec![groups];
         let capabilities = Capabilities { set: Capability::Chown.bit(), uids, gids };
         Cred { uid: 7, gid: 300, groups: vec![8] }.with_capabilities(&capabilities)
     }

@@ -68,7 +68,9 @@ fn user(random: &mut SmallRng, uid: u32) -> Cred {
 /// Its capabilities apply to all ids, or to those of a user namespace.
 fn capable_user(random: &mut SmallRng, uid: u32) -> Cred {
     let set = random.random::<u32>() & Capability::ALL;
-    let mapped = Capabilities { set, uids: vec![UIDS[0]..=UIDS[1]], gids: vec![GIDS[0]..=GIDS[1]] };
+    let uids = UIDS[0]..=UIDS[1];
+    let gids = GIDS[0]..=GIDS[1];
+    let mapped = Capabilities { set, uids: vec![uids], gids: vec![gids] };
     let capabilities = if random.random() { mapped } else { Capabilities::for_all_ids(set) };
     user(random, uid).with_capabilities(&capabilities)
 }

@@ -93,6 +93,7 @@ impl Store<'_> {
             self.enable_object_lock(name).await?;
         }
         Ok(S3Response::new(dto::CreateBucketOutput {
+            bucket_arn: None,
             location: Some(crate::http::encode(format!("/{name}"))),
         }))
     }

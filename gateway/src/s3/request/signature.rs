@@ -9,7 +9,7 @@
 //! ?AWSAccessKeyId=KEY&Expires=TIME&Signature=…                                   (presigned, version 2)
 //! ```
 //!
-//! The library verifies only the listed headers, but obeys all. The holder of a presigned PUT could add
+//! Each header `x-amz-*` must be listed. Otherwise the holder of a presigned PUT could add
 //! `x-amz-copy-source`, and so copy any object that the signer can read.
 
 use crate::http::{self, Parameters, Request, Response, text_header};

@@ -171,7 +171,7 @@ mod tests {
                     waits.remove(&turn);
                     names.give_back(turn)
                 } else {
-                    let async_session = Some(SessionId(which as u64)).filter(|_| which < 2);
+                    let async_session = (which < 2).then_some(SessionId(which as u64));
                     let (turn, first) = names.take(wanted.into_iter().map(name).collect(), async_session);
                     waits.insert(turn);
                     if first { vec![turn] } else { Vec::new() }

@@ -448,7 +448,8 @@ fn xattr_namespaces_limits_and_flags() {
 
 /// User 100 with these capabilities in a namespace that maps the ids 100 to 199.
 fn in_namespace(set: u32) -> Cred {
-    user(100).with_capabilities(&Capabilities { set, uids: vec![100..=199], gids: vec![100..=199] })
+    let ids = 100..=199;
+    user(100).with_capabilities(&Capabilities { set, uids: vec![ids.clone()], gids: vec![ids] })
 }
 
 #[test]

@@ -76,7 +76,7 @@ impl Directories {
         starts: impl IntoIterator<Item = InodeNo>,
     ) -> io::Result<Vec<(InodeNo, &DirectoryRow)>> {
         self.walks += 1;
-        let mut top_down = SmallVec::<[usize; 16]>::new();
+        let mut top_down = SmallVec::<usize, 16>::new();
         for dir in starts.into_iter().filter(|dir| *dir != NO_PARENT) {
             let known = top_down.len();
             let mut next = Some(self.load(tx, dir)?);

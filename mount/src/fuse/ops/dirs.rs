@@ -147,7 +147,7 @@ impl Listing for ReplyDirectoryPlus {
     const PLUS: bool = true;
     fn add(&mut self, line: &ListedEntry<'_>) -> bool {
         let Some((attr, generation, ttl)) = &line.attr else { return true };
-        self.add(line.node, line.cookie, line.name, ttl, attr, Generation(*generation))
+        self.add(line.cookie, line.name, ttl, attr, Generation(*generation))
     }
     fn ok(self) {
         self.ok();

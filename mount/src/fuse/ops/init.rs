@@ -1,6 +1,5 @@
 //! FUSE_INIT: the capabilities and limits of the connection to the kernel.
 
-use super::sync_fs::FUSE_HAS_SYNCFS;
 use crate::fuse::cache_mode::CacheMode;
 use dfs_proto::takeover;
 use fuser::{InitFlags, KernelConfig};
@@ -101,12 +100,15 @@ impl Connection {
         let mut wanted: InitFlags = WANTED.into_iter().collect();
         wanted.set(InitFlags::FUSE_ALLOW_IDMAP, self.options.idmap);
         wanted.set(InitFlags::FUSE_ASYNC_DIO, !self.options.sync_dio);
-        wanted.set(FUSE_HAS_SYNCFS, !self.outlasts_process.load(Ordering::Relaxed));
+        wanted.set(InitFlags::FUSE_HAS_SYNCFS, !self.outlasts_process.load(Ordering::Relaxed));
         wanted
     }
 
     /// Negotiates capabilities and limits with the kernel.
     pub fn negotiate(&self, config: &mut KernelConfig) {
+        // The library has defaults of its own. FUSE_SETXATTR_EXT would change the layout of a request, which
+        // a process of another release that takes over the connection does not expect.
+        config.remove_capabilities(InitFlags::all());
         for flag in self.wanted_capabilities() - InitFlags::FUSE_ALLOW_IDMAP {
             if config.add_capabilities(flag).is_err() {
                 tracing::info!(?flag, "this kernel lacks a FUSE capability");

@@ -1,6 +1,5 @@
 //! Ioctls: the inode flags of chattr(1), an inode's identity, the serving process, and the disk cache.
 
-use super::sync_fs::FUSE_HAS_SYNCFS;
 use crate::fuse::caller::Caller;
 use crate::fuse::file_cache::write_queue::EarlierWrites;
 use crate::fuse::reply::Responder;
@@ -11,7 +10,7 @@ use dfs_proto::object_lock::FLAG_PINNED;
 use dfs_proto::posix::attr::{FLAG_APPEND, FLAG_IMMUTABLE, FLAG_NOATIME};
 use dfs_proto::v1::{self, ErrorCode};
 use dfs_proto::{FsError, FsResult, InodeNo};
-use fuser::{Errno, FileHandle, ReplyIoctl};
+use fuser::{Errno, FileHandle, InitFlags, ReplyIoctl};
 use prost::Message;
 use std::sync::Arc;
 
@@ -135,8 +134,8 @@ impl MountState {
             Command::Describe => {
                 let description = Description {
                     options: self.options.wait().await.clone(),
-                    is_sync_offered: self.connection.offers(FUSE_HAS_SYNCFS),
-                    gets_sync: self.connection.has_capabilities(FUSE_HAS_SYNCFS),
+                    is_sync_offered: self.connection.offers(InitFlags::FUSE_HAS_SYNCFS),
+                    gets_sync: self.connection.has_capabilities(InitFlags::FUSE_HAS_SYNCFS),
                 };
                 Ok(description.encode_length_delimited_to_vec())
             }

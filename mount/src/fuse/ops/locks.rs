@@ -3,7 +3,7 @@
 //! Both kinds are byte-range locks at the master, on ranges that never overlap (`convert.rs`). Here they
 //! differ only in how a blocking request converts an existing lock.
 
-use crate::fuse::convert::{kernel_lock_end, lock_number};
+use crate::fuse::convert::{kernel_lock_end, kernel_lock_type};
 use crate::fuse::file_cache::write_queue::EarlierWrites;
 use crate::fuse::interrupt::InterruptPolicy;
 use crate::fuse::reply::Responder;
@@ -12,7 +12,7 @@ use crate::procfs;
 use dfs_proto::takeover::LockWait;
 use dfs_proto::v1::{self, ErrorCode, lock};
 use dfs_proto::{FsResult, InodeNo};
-use fuser::{FileHandle, LockOwner, ReplyEmpty, ReplyLock, Request};
+use fuser::{FileHandle, LockOwner, LockType, ReplyEmpty, ReplyLock, Request};
 use std::time::Duration;
 
 /// How often, and at which interval, a thread is polled until it sleeps in its request.
@@ -95,12 +95,12 @@ impl MountState {
     pub async fn getlk(&self, ino: InodeNo, lock: v1::Lock, answer: Responder<ReplyLock>) {
         match self.client.getlk(ino, lock).await {
             Ok(state) if state.held => {
-                let typ = lock_number(state.r#type());
+                let typ = kernel_lock_type(state.r#type());
                 let end = kernel_lock_end(state.end);
                 answer.send(|reply| reply.locked(state.start, end, typ, state.pid));
             }
             Ok(_) => {
-                answer.send(|reply| reply.locked(lock.start, kernel_lock_end(lock.end), libc::F_UNLCK, 0));
+                answer.send(|reply| reply.locked(lock.start, kernel_lock_end(lock.end), LockType::Unlock, 0));
             }
             Err(error) => answer.fail(&error),
         }

@@ -6,11 +6,8 @@
 use crate::fuse::state::MountState;
 use dfs_proto::v1::ErrorCode;
 use dfs_proto::{FsError, FsResult, limits};
-use fuser::InitFlags;
 use std::time::Duration;
 
-/// Of linux/fuse.h; the FUSE library has no name for it. The kernel offers it only to the machine's root.
-pub const FUSE_HAS_SYNCFS: InitFlags = InitFlags::from_bits_retain(1 << 43);
 /// As long as `dfs-mount --unmount` waits, which calls `syncfs`.
 const LIMIT: Duration = Duration::from_millis(limits::OPERATION_MS);
 

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use dfs_client::bucket_marks::COPY_XATTR;
 use dfs_proto::v1::{Attr, ErrorCode};
 use dfs_proto::{FsResult, InodeNo};
-use fuser::{Errno, ReplyEmpty, ReplyXattr, Request};
+use fuser::{Errno, ReplyEmpty, ReplyXattr, Request, XattrFlags};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
@@ -25,14 +25,14 @@ impl Dfs {
         node: fuser::INodeNo,
         key: &OsStr,
         value: &[u8],
-        flags: i32,
+        flags: XattrFlags,
         reply: ReplyEmpty,
     ) {
         let ino = self.inode(node);
         let key = name(key);
         let value = Bytes::copy_from_slice(value);
-        let create = flags & libc::XATTR_CREATE != 0;
-        let replace = flags & libc::XATTR_REPLACE != 0;
+        let create = flags.contains(XattrFlags::XATTR_CREATE);
+        let replace = flags.contains(XattrFlags::XATTR_REPLACE);
         self.change(request, reply, move |fs, caller| async move {
             let _locked = fs.inodes.names.request_in(ino);
             let cred = caller.xattr_cred(&fs, &key);

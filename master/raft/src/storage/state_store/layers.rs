@@ -39,7 +39,7 @@ pub fn merged(layers: &[Arc<WriteSet>]) -> Arc<WriteSet> {
 }
 
 impl Layers {
-    pub fn newest_first(&self) -> SmallVec<[&WriteSet; 4]> {
+    pub fn newest_first(&self) -> SmallVec<&WriteSet, 4> {
         self.flushing.iter().chain(&self.active).rev().map(|layer| &**layer).collect()
     }
 

@@ -435,7 +435,7 @@ impl LeaseTable {
             };
             let kind = match known {
                 _ if !is_allowed => None,
-                Some(known) => Some(known.min(kind)).filter(|_| before.remove(&ino)),
+                Some(known) => before.remove(&ino).then_some(known.min(kind)),
                 None => Some(kind),
             };
             let Some(kind) = kind else {

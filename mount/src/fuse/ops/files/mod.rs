@@ -18,7 +18,7 @@ use dfs_client::{OpenFile, SeekKind};
 use dfs_proto::v1::ErrorCode;
 use dfs_proto::{FsError, FsResult};
 use direct_io::failure::FailedDirectWrite;
-use fuser::{FileHandle, InitFlags, ReplyLseek, ReplyWrite};
+use fuser::{FileHandle, InitFlags, ReplyCopyFileRange, ReplyLseek, Whence};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -115,24 +115,22 @@ impl MountState {
     pub async fn lseek(
         self: &Arc<Self>,
         handle: FileHandle,
-        offset: i64,
-        whence: i32,
+        from: u64,
+        whence: Whence,
         answer: Responder<ReplyLseek>,
     ) {
         let found = async {
             let kind = match whence {
-                libc::SEEK_DATA => SeekKind::Data,
-                libc::SEEK_HOLE => SeekKind::Hole,
-                _ => return Err(ErrorCode::ErrorInvalid.into()),
+                Whence::Data => SeekKind::Data,
+                Whence::Hole => SeekKind::Hole,
             };
 
-            let from = u64::try_from(offset).map_err(|_| FsError::from(ErrorCode::ErrorNoDeviceAddress))?;
             let file = self.file(handle)?;
             let ino = file.open.ino;
             let mut found = self.client.seek(&file.open, from, kind).await;
             // Data stays data. Only where a hole is found may be more.
             let is_certain = match (&found, whence) {
-                (Ok(at), libc::SEEK_DATA) => *at == from,
+                (Ok(at), Whence::Data) => *at == from,
                 (Ok(at), _) => self.client.getattr(ino).await.is_ok_and(|attr| *at >= attr.size),
                 _ => false,
             };
@@ -142,8 +140,7 @@ impl MountState {
                 found = self.client.seek(&file.open, from, kind).await;
             }
 
-            let found = found?;
-            i64::try_from(found).map_err(|_| ErrorCode::ErrorOverflow.into())
+            found
         };
         answer.send_result(found.await, ReplyLseek::offset);
     }
@@ -154,7 +151,7 @@ impl MountState {
         from: (FileHandle, u64),
         to: (FileHandle, u64),
         length: u64,
-        answer: Responder<ReplyWrite>,
+        answer: Responder<ReplyCopyFileRange>,
     ) {
         let copied = async {
             let source = self.file(from.0)?;
@@ -180,8 +177,8 @@ impl MountState {
                 size.may_rise_to(end);
                 size.begin_growth(caller.thread, end);
             });
-            Ok(u32::try_from(copied).expect("not more than was asked for"))
+            Ok(copied)
         };
-        answer.send_result(copied.await, ReplyWrite::written);
+        answer.send_result(copied.await, ReplyCopyFileRange::copied);
     }
 }

@@ -21,7 +21,7 @@ const ROWS_PER_TURN: usize = 1024;
 
 /// A key's values by the number of their batch, oldest first. None is a deletion.
 #[derive(Default)]
-pub struct Versions(SmallVec<[(u64, Option<Slice>); 1]>);
+pub struct Versions(SmallVec<(u64, Option<Slice>), 1>);
 
 impl Versions {
     fn as_of(&self, batch: u64) -> Option<&Option<Slice>> {
