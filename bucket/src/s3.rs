@@ -121,7 +121,8 @@ fn failed(error: Error) -> FsError {
     };
 
     let code = match error {
-        Error::NotFound { .. } if answer != Some("NoSuchBucket") => ErrorCode::ErrorNotFound,
+        // A proxy whose server is down may answer 404 too.
+        Error::NotFound { .. } if answer == Some("NoSuchKey") => ErrorCode::ErrorNotFound,
         Error::PermissionDenied { .. } | Error::Unauthenticated { .. } => ErrorCode::ErrorAccess,
         _ if answer == Some("InvalidRange") => ErrorCode::ErrorCorrupt,
         _ => ErrorCode::ErrorUnavailable,
@@ -211,5 +212,11 @@ mod tests {
             FsError::new(ErrorCode::ErrorNotFound, "the bucket answered NoSuchKey")
         );
         assert_eq!(not_found("NoSuchBucket").code, ErrorCode::ErrorUnavailable);
+    }
+
+    #[test]
+    fn the_404_of_a_proxy_is_an_outage() {
+        let source = "status code: 404 Not Found: 404 page not found".into();
+        assert_eq!(failed(Error::NotFound { path: String::new(), source }).code, ErrorCode::ErrorUnavailable);
     }
 }
