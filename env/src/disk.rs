@@ -50,6 +50,11 @@ pub trait Disk: Send + Sync + 'static {
     /// Space around a path.
     fn space(&self, path: &Path) -> io::Result<Space>;
 
+    /// Whether that file system can take another file.
+    fn has_free_inodes(&self, _path: &Path) -> io::Result<bool> {
+        Ok(true)
+    }
+
     /// How long the next blocking call takes. Only a simulated disk knows that; of a real one it shows when
     /// the call returns.
     fn lag(&self) -> Duration {
@@ -191,16 +196,13 @@ impl Disk for RealDisk {
     }
 
     fn space(&self, path: &Path) -> io::Result<Space> {
-        let path = std::ffi::CString::new(path.as_os_str().as_bytes())?;
-        let mut stat = MaybeUninit::<libc::statvfs>::uninit();
-        // SAFETY: `path` ends with a zero byte and `stat` is large enough for the result; both outlive the
-        // call.
-        if unsafe { libc::statvfs(path.as_ptr(), stat.as_mut_ptr()) } != 0 {
-            return Err(io::Error::last_os_error());
-        }
-        // SAFETY: statvfs returned 0, so it filled the structure.
-        let stat = unsafe { stat.assume_init() };
+        let stat = rustix::fs::statvfs(path)?;
         Ok(Space { total_bytes: stat.f_blocks * stat.f_frsize, free_bytes: stat.f_bavail * stat.f_frsize })
+    }
+
+    fn has_free_inodes(&self, path: &Path) -> io::Result<bool> {
+        // A file system without a fixed number of inodes reports none.
+        rustix::fs::statvfs(path).map(|stat| stat.f_files == 0 || stat.f_favail > 0).map_err(Into::into)
     }
 
     fn machine(&self) -> String {

@@ -1,6 +1,7 @@
 //! Runtime setup for daemons: the tokio runtime, the open file limit, SIGHUP, and supervised tasks.
 
 use futures::FutureExt;
+use rustix::process::{Resource, Rlimit};
 use std::io;
 use std::num::NonZero;
 use std::panic::AssertUnwindSafe;
@@ -53,19 +54,18 @@ pub fn ignore_hangup() {
     unsafe { libc::signal(libc::SIGHUP, libc::SIG_IGN) };
 }
 
+/// How many descriptors this process may have.
+#[must_use]
+pub fn open_files_limit() -> u64 {
+    rustix::process::getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
+}
+
 /// A master has thousands of connections, and a chunk daemon keeps chunk files open besides. The default of
 /// 1024 is for programs that use select(2).
 fn raise_open_files() {
-    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: `limit` is a valid rlimit that outlives both calls.
-    let raised = unsafe {
-        libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) == 0 && {
-            limit.rlim_cur = limit.rlim_max;
-            libc::setrlimit(libc::RLIMIT_NOFILE, &raw const limit) == 0
-        }
-    };
-    if !raised {
-        tracing::warn!(error = %io::Error::last_os_error(), "cannot raise the open file limit");
+    let maximum = rustix::process::getrlimit(Resource::Nofile).maximum;
+    if let Err(error) = rustix::process::setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
+        tracing::warn!(%error, "cannot raise the open file limit");
     }
 }
 

@@ -351,15 +351,18 @@ impl Chunk {
                     *state = here.clone();
                     return Ok(());
                 }
-                Err(error) if matches!(error.kind(), StorageFull | QuotaExceeded) => {
-                    return Err(failed("creating", &path, error));
-                }
                 Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {
                     let text = format_args!("{} already exists and was unusable at startup", path.display());
                     return Err(self.error(ErrorCode::ErrorIo, text));
                 }
-                // This directory is out of use from here on, so the loop ends with the last directory.
-                Err(error) => dir.fail(&failed("creating", &path, error)),
+                Err(error) => {
+                    let error = failed("creating", &path, error);
+                    dir.fail(&error);
+                    // A failed directory is not chosen again, so the loop ends with the last one.
+                    if !dir.has_failed() {
+                        return Err(error);
+                    }
+                }
             }
         }
     }

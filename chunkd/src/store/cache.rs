@@ -21,7 +21,9 @@ pub struct Cache {
 
 impl Default for Cache {
     fn default() -> Self {
-        let open = NonZeroUsize::new(OPEN_FILES).expect("not zero");
+        // Connections and unsealed chunks need the other descriptors.
+        let share = usize::try_from(dfs_env::runtime::open_files_limit() / 4).unwrap_or(usize::MAX);
+        let open = NonZeroUsize::new(OPEN_FILES.min(share)).unwrap_or(NonZeroUsize::MIN);
         Self { files: Mutex::new(LruCache::new(open)), indexes: Indexes::new(INDEX_ENTRIES) }
     }
 }

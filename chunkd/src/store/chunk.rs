@@ -306,15 +306,28 @@ impl Chunk {
                 now.name_synced = true;
                 Ok(WriteProgress { length: now.length, synced: now.synced })
             }
-            Err(error) => {
-                let error = failed("syncing", path, error);
-                dir.fail(&error);
-                let mut now = self.state.lock();
-                now.broken = Some(error.clone());
-                now.sync_failed = true;
-                Err(error)
-            }
+            Err(error) => Err(self.sync_failed(dir, "syncing", path, error)),
         }
+    }
+
+    /// Records that nobody knows what is on the disk, unless the sync could not even begin.
+    pub(super) fn sync_failed(
+        &self,
+        dir: &DataDir,
+        action: &str,
+        path: &Path,
+        error: std::io::Error,
+    ) -> FsError {
+        let may_be_repeated = durable::lacks_descriptors(&error);
+        let error = failed(action, path, error);
+        dir.fail(&error);
+
+        if !may_be_repeated {
+            let mut now = self.state.lock();
+            now.broken = Some(error.clone());
+            now.sync_failed = true;
+        }
+        error
     }
 
     /// The chunk's file as its records are read.

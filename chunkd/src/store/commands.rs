@@ -232,17 +232,8 @@ impl Chunk {
         let _call = dir.changes.begin();
         self.check_synced(&self.snapshot())?;
 
-        let end = match recovery::write_footer(&**file, &header, epoch, at, &index, sum) {
-            Ok(end) => end,
-            Err(error) => {
-                let error = failed("sealing", path, error);
-                dir.fail(&error);
-                let mut now = self.state.lock();
-                now.broken = Some(error.clone());
-                now.sync_failed = true;
-                return Err(error);
-            }
-        };
+        let end = recovery::write_footer(&**file, &header, epoch, at, &index, sum)
+            .map_err(|error| self.sync_failed(dir, "sealing", path, error))?;
 
         self.shared.cache.keep_file((self.id, state.generation), Arc::clone(file));
         self.shared.cache.keep_index((self.id, state.generation), index);

@@ -1,7 +1,8 @@
 //! Data directories: chunk file placement, free space accounting and failed disks.
 
 use super::disk_watchdog::{DiskWatchdog, HUNG};
-use dfs_env::Env;
+use super::durable;
+use dfs_env::{Env, LogRateLimit};
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::SYNCS_AT_ONCE;
 use dfs_proto::{ChunkId, FsError, FsResult, v1};
@@ -165,13 +166,21 @@ impl DataDir {
         self.changes.stalled_for().max(self.reads.stalled_for())
     }
 
-    /// Excludes the directory from new chunks after a disk error. A full disk does not count: the write is
-    /// refused, and writes resume when there is free space.
+    /// Excludes the directory from new chunks after a disk error. A lack of space, descriptors or memory
+    /// does not count: only that request fails.
     pub fn fail(&self, error: &FsError) {
         if matches!(error.code, ErrorCode::ErrorNoSpace | ErrorCode::ErrorQuota) {
             tracing::warn!(dir = %self.path.display(), %error, "the disk of this data directory is full");
             return;
         }
+        if error.code == ErrorCode::ErrorUnavailable {
+            static SHORT: LogRateLimit = LogRateLimit::new();
+            if let Some(unsaid) = SHORT.now() {
+                tracing::warn!(%error, unsaid, "out of descriptors or memory: raise this daemon's limit");
+            }
+            return;
+        }
+
         let mut estimate = self.estimate.lock();
         if estimate.failed.is_none() {
             tracing::error!(
@@ -230,15 +239,16 @@ impl Dirs {
         Self { patience, ..self }
     }
 
-    /// Queries a file system's free space. Blocks.
+    /// Queries a file system's free space. One without a free inode has none. Blocks.
     pub fn refresh_space(&self, dir: &DataDir) {
-        match self.env.disk.space(&dir.path) {
-            Ok(space) => {
+        let disk = &self.env.disk;
+        match disk.space(&dir.path).and_then(|space| Ok((space, disk.has_free_inodes(&dir.path)?))) {
+            Ok((space, has_inodes)) => {
                 let mut estimate = dir.estimate.lock();
                 estimate.total_bytes = space.total_bytes;
-                estimate.free_bytes = space.free_bytes;
+                estimate.free_bytes = if has_inodes { space.free_bytes } else { 0 };
             }
-            Err(error) => dir.fail(&FsError::from(error).during("space")),
+            Err(error) => dir.fail(&durable::failed("querying the space of", &dir.path, error)),
         }
     }
 

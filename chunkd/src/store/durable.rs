@@ -188,10 +188,19 @@ fn parent(path: &Path) -> io::Result<&Path> {
     path.parent().ok_or_else(|| io::Error::other(format!("{} has no directory", path.display())))
 }
 
-/// An I/O error with what was being done, as an answer.
+/// Whether a file or directory could not be opened for lack of descriptors. The call has not reached the disk.
+#[must_use]
+pub fn lacks_descriptors(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
+}
+
+/// An I/O error with what was being done, as an answer. A lack of descriptors or memory is
+/// ERROR_UNAVAILABLE, because it passes and says nothing about the disk.
 #[must_use]
 pub fn failed(action: &str, path: &Path, error: io::Error) -> FsError {
-    FsError::from(error).during(format_args!("{action} {}", path.display()))
+    let is_shortage = lacks_descriptors(&error) || error.kind() == io::ErrorKind::OutOfMemory;
+    let error = FsError::from(error).during(format_args!("{action} {}", path.display()));
+    if is_shortage { FsError { code: ErrorCode::ErrorUnavailable, ..error } } else { error }
 }
 
 #[cfg(test)]

@@ -343,14 +343,8 @@ impl Chunk {
         if let Some((dir, _)) = &old.place {
             dir.account(0, old.file_bytes);
         }
-        if let Err(error) = durable::sync_name(disk, &path) {
-            let error = failed("syncing the name of", &path, error);
-            draft.dir.fail(&error);
-            let mut now = self.state.lock();
-            now.broken = Some(error.clone());
-            now.sync_failed = true;
-            return Err(error);
-        }
+        durable::sync_name(disk, &path)
+            .map_err(|error| self.sync_failed(&draft.dir, "syncing the name of", &path, error))?;
 
         // Not before: a power cut must leave one of the two. A disk that hangs is not waited for: the next
         // start finds both.

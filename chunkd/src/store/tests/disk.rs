@@ -80,6 +80,8 @@ pub struct Faults {
     /// The disk is full: no file gets longer than this.
     pub longest: Mutex<Option<usize>>,
     pub sync: AtomicBool,
+    /// No file or directory can be opened, with this error number.
+    pub shortage: Mutex<Option<i32>>,
     pub syncs: AtomicU64,
     /// The ranges evicted from the page cache, and whether they were durable at that time.
     pub forgotten: Mutex<Vec<(Range<u64>, bool)>>,
@@ -121,6 +123,10 @@ impl Faults {
     pub fn go_on(&self) {
         *self.hung.lock() = None;
         self.resumed.notify_all();
+    }
+
+    fn take_descriptor(&self) -> io::Result<()> {
+        self.shortage.lock().map_or(Ok(()), |number| Err(io::Error::from_raw_os_error(number)))
     }
 
     fn change(&self) -> io::Result<()> {
@@ -186,6 +192,7 @@ impl TestDisk {
 impl Disk for TestDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         self.faults.reach(Point::BeforeOpen);
+        self.faults.take_descriptor()?;
         let mut names = self.names.lock();
         let content = match (names.live.get(path), mode) {
             (Some(_), OpenMode::CreateNew) => return Err(io::ErrorKind::AlreadyExists.into()),
@@ -218,6 +225,7 @@ impl Disk for TestDisk {
         Ok(())
     }
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
+        self.faults.take_descriptor()?;
         self.faults.may_hang(path, true);
         self.faults.change()?;
         let mut names = self.names.lock();

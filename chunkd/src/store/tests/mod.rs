@@ -4,6 +4,7 @@ mod bit_flips;
 pub(crate) mod disk;
 mod hung_disk;
 mod races;
+mod shortages;
 mod staged_replicas;
 
 use super::format::{Entry, FILE_HEADER, RECORD_HEADER, chunk_length};
