@@ -445,6 +445,7 @@ impl ControlStream {
 
     async fn heartbeat(&self, seq: u64, meter: &mut LoadMeter) -> v1::NodeFrame {
         self.store.refresh().await;
+        self.store.close_failed_disks();
         let totals = self.store.0.dirs.totals();
         let beyond_free =
             |limit| self.store.0.dirs.totals_within(limit).free_bytes.saturating_sub(totals.free_bytes);

@@ -29,7 +29,7 @@ pub use data_dir::identity::StartError;
 
 use access::Access;
 use control_stream::{ControlStream, NodeInfo};
-use data_dir::identity::DiskProbe;
+use data_dir::identity::{DiskProbe, Locks};
 use dfs_env::Env;
 use dfs_proto::limits::MESSAGE_MAX;
 use dfs_proto::v1;
@@ -38,7 +38,6 @@ use dfs_transport::tls::renewal::Renewer;
 use futures::future::{BoxFuture, join};
 use replication::copy::Copier;
 use server::{ChunkService, Context};
-use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -62,7 +61,7 @@ pub struct Daemon {
     control: ControlStream,
     stop: watch::Sender<bool>,
     tasks: Vec<JoinHandle<()>>,
-    _locks: Vec<Box<dyn Any + Send + Sync>>,
+    _locks: Locks,
 }
 
 /// The cluster that a daemon with these settings would serve. Reads no data directory.

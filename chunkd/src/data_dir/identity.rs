@@ -46,8 +46,18 @@ pub struct Claim {
     pub dirs: Vec<Arc<DataDir>>,
     pub terms: TermFence,
     pub history: History,
-    /// Dropped last: the directories are free again.
-    pub locks: Vec<Box<dyn Any + Send + Sync>>,
+    pub locks: Locks,
+}
+
+/// Dropping it frees the directories for another daemon.
+pub struct Locks(Vec<Arc<DataDir>>);
+
+impl Drop for Locks {
+    fn drop(&mut self) {
+        for dir in &self.0 {
+            drop(dir.lock.lock().take());
+        }
+    }
 }
 
 /// The result of inspecting one directory.
@@ -103,7 +113,9 @@ pub fn claim(env: &Env, paths: &[PathBuf], cluster: &str) -> Result<Claim, Start
     let mut locks = Vec::new();
     let mut seen = Vec::new();
     for path in paths {
-        seen.push(inspect(disk, path, cluster, &mut locks)?);
+        let mut lock = None;
+        seen.push(inspect(disk, path, cluster, &mut lock)?);
+        locks.push(lock);
     }
 
     let node = agree_on_node(env, paths, &seen)?;
@@ -113,7 +125,7 @@ pub fn claim(env: &Env, paths: &[PathBuf], cluster: &str) -> Result<Claim, Start
     }
 
     let mut dirs = Vec::new();
-    for (path, seen) in paths.iter().zip(seen) {
+    for ((path, seen), lock) in paths.iter().zip(seen).zip(locks) {
         let seen = match seen {
             Seen::New => siblings.refusal_reason(disk, path).map_or(Seen::New, Seen::Failed),
             Seen::Ours(_) | Seen::Failed(_) => seen,
@@ -128,6 +140,9 @@ pub fn claim(env: &Env, paths: &[PathBuf], cluster: &str) -> Result<Claim, Start
         let dir = DataDir::new(path.clone(), failed);
         // Nobody looks at its files, and they may come back with it.
         dir.set_unread(dir.has_failed() && !is_new);
+        if !dir.has_failed() {
+            *dir.lock.lock() = lock;
+        }
         dirs.push(dir);
     }
 
@@ -149,7 +164,7 @@ pub fn claim(env: &Env, paths: &[PathBuf], cluster: &str) -> Result<Claim, Start
     let history = History::open(env.clone(), &dirs)?;
     siblings.store(disk, &dirs);
     let terms = TermFence::open(env.clone(), &dirs);
-    Ok(Claim { node, dirs, terms, history, locks })
+    Ok(Claim { node, locks: Locks(dirs.clone()), dirs, terms, history })
 }
 
 /// The daemon that a directory belongs to, whatever its cluster; None if it has no identity. Blocks.
@@ -205,14 +220,14 @@ fn inspect(
     disk: &dyn Disk,
     path: &Path,
     cluster: &str,
-    locks: &mut Vec<Box<dyn Any + Send + Sync>>,
+    lock: &mut Option<Box<dyn Any + Send + Sync>>,
 ) -> Result<Seen, StartError> {
     if let Err(error) = disk.create_dir_all(path) {
         return Ok(Seen::Failed(error.to_string()));
     }
 
     match disk.lock(&path.join("LOCK")) {
-        Ok(held) => locks.push(held),
+        Ok(held) => *lock = Some(held),
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
             return Err(StartError::Failed(format!("{} is in use by another daemon", path.display())));
         }

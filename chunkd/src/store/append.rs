@@ -349,6 +349,8 @@ impl Chunk {
                     here.position = FILE_HEADER as u64;
                     here.file_bytes = FILE_HEADER as u64;
                     *state = here.clone();
+                    drop(here);
+                    self.note_open_file();
                     return Ok(());
                 }
                 Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {

@@ -47,6 +47,11 @@ impl Cache {
         self.indexes.keep(id, index);
     }
 
+    /// The chunks whose files are open.
+    pub fn open_files(&self) -> Vec<FileId> {
+        self.files.lock().iter().map(|(id, _)| *id).collect()
+    }
+
     pub fn forget(&self, id: FileId) {
         self.files.lock().pop(&id);
         self.indexes.forget(&id);

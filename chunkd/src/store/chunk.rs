@@ -34,7 +34,7 @@ use parking_lot::Mutex;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The lifecycle state of a chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -243,7 +243,14 @@ impl Chunk {
             }
         }
 
+        self.note_open_file();
         Ok(file)
+    }
+
+    pub(super) fn note_open_file(&self) {
+        if let Some(dir) = self.dir() {
+            dir.has_open_files.store(true, Ordering::Release);
+        }
     }
 
     /// Opens the file that `state` describes. The inner result is the disk's, and is about that very file.

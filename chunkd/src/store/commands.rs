@@ -236,6 +236,7 @@ impl Chunk {
             .map_err(|error| self.sync_failed(dir, "sealing", path, error))?;
 
         self.shared.cache.keep_file((self.id, state.generation), Arc::clone(file));
+        self.note_open_file();
         self.shared.cache.keep_index((self.id, state.generation), index);
         let mut now = self.state.lock();
         dir.account(end.saturating_sub(now.file_bytes), now.file_bytes.saturating_sub(end));
@@ -252,6 +253,20 @@ impl Chunk {
             self.shared.note(self.id);
         }
         Ok(())
+    }
+
+    /// Closes the file of an unsealed chunk. Only this descriptor is sure to learn of a failed write-back, so
+    /// it is synced first. Blocks.
+    pub(super) fn close(&self) -> CommandOutcome {
+        if self.state.lock().file.is_some() {
+            let may_close = self.sync().is_ok() || self.state.lock().sync_failed;
+            if may_close {
+                self.state.lock().file = None;
+            } else {
+                self.note_open_file();
+            }
+        }
+        self.settled()
     }
 
     /// Removes the chunk for good. One that is not here is removed. Blocks.

@@ -7,6 +7,7 @@ use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::SYNCS_AT_ONCE;
 use dfs_proto::{ChunkId, FsError, FsResult, v1};
 use parking_lot::Mutex;
+use std::any::Any;
 use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -73,6 +74,10 @@ pub struct DataDir {
     pub syncs: Arc<Semaphore>,
     /// Held while the file system is queried for free space.
     pub space_query: Arc<Semaphore>,
+    /// Keeps other processes out. A failed directory has none, so that its disk can be unmounted.
+    pub lock: Mutex<Option<Box<dyn Any + Send + Sync>>>,
+    /// Files here may have been left open since they were last closed.
+    pub has_open_files: AtomicBool,
 }
 
 #[derive(Clone, Default)]
@@ -123,6 +128,8 @@ impl DataDir {
             changes: DiskWatchdog::default(),
             syncs: Arc::new(Semaphore::new(SYNCS_AT_ONCE)),
             space_query: Arc::new(Semaphore::new(1)),
+            lock: Mutex::default(),
+            has_open_files: AtomicBool::new(true),
         })
     }
 
@@ -181,6 +188,7 @@ impl DataDir {
             return;
         }
 
+        drop(self.lock.lock().take());
         let mut estimate = self.estimate.lock();
         if estimate.failed.is_none() {
             tracing::error!(

@@ -171,6 +171,30 @@ impl Store {
         }
     }
 
+    /// Closes the files on failed disks, so that those can be unmounted. A later request may open one again.
+    pub fn close_failed_disks(&self) {
+        let is_due =
+            |dir: &&Arc<DataDir>| dir.has_failed() && dir.has_open_files.swap(false, Ordering::AcqRel);
+        if self.0.dirs.all.iter().filter(is_due).count() == 0 {
+            return;
+        }
+
+        for id in self.0.cache.open_files() {
+            if self.dir_of(id.0).is_none_or(|dir| dir.has_failed()) {
+                self.0.cache.forget(id);
+            }
+        }
+
+        let chunks: Vec<_> = self.0.chunks.lock().values().cloned().collect();
+        for chunk in chunks {
+            if chunk.state.lock().file.is_some() && chunk.dir().is_some_and(|dir| dir.has_failed()) {
+                // Without a waiter, the outcome is reported to the leader.
+                self.0
+                    .submit(chunk.id, Job::Order { order: ChunkCommand::Close, done: oneshot::channel().0 });
+            }
+        }
+    }
+
     /// How long a disk may make no progress before the requests that wait for it fail.
     #[must_use]
     pub fn patience(&self) -> Duration {

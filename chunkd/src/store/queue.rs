@@ -45,6 +45,8 @@ pub enum ChunkCommand {
     TakeIn(Arc<Chunk>),
     /// Remove what is left of it in other directories.
     DropSpares,
+    /// Close its file, whose disk has failed.
+    Close,
 }
 
 impl ChunkCommand {
@@ -114,6 +116,7 @@ impl Chunk {
                         ChunkCommand::Install(draft) => chunk.install(*draft),
                         ChunkCommand::TakeIn(other) => Ok(chunk.adopt_duplicate(other)),
                         ChunkCommand::DropSpares => chunk.drop_spares(),
+                        ChunkCommand::Close => Ok(chunk.close()),
                     };
 
                     let result = self.change(dir, change).await;
