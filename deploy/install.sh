@@ -77,4 +77,4 @@ if [[ -s $installed ]]; then
 else
     echo "Installed. There is no cluster key. Next: dfs cluster init on the first machine, dfs cluster join TOKEN on the others."
 fi
-echo "For data directories outside /var/lib/dfs, add RequiresMountsFor=DIRECTORY under [Unit] with systemctl edit."
+echo "For data directories outside /var/lib/dfs, make the units wait for the mounts: see docs/operations/install.md."

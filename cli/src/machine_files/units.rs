@@ -8,7 +8,8 @@ use dfs_client::v1::Role;
 use dfs_transport::tls::authority::SPARE_SEEDS_DIR;
 use nix::unistd::geteuid;
 use std::fs;
-use std::path::Path;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Component, Path, PathBuf};
 use std::process::Command;
 
 const UNITS_DIR: &str = "/etc/systemd/system";
@@ -22,6 +23,24 @@ fn word(text: impl AsRef<Path>) -> String {
         return text;
     }
     format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n"))
+}
+
+/// The mount units that may provide an absolute path, escaped as systemd.unit(5) describes.
+fn mount_units(path: &Path) -> Vec<String> {
+    let mut name = String::new();
+    let mut units = Vec::new();
+    for part in path.components().filter(|part| matches!(part, Component::Normal(_))) {
+        for &byte in part.as_os_str().as_bytes() {
+            if byte.is_ascii_alphanumeric() || b":_".contains(&byte) || (byte == b'.' && !name.is_empty()) {
+                name.push(byte.into());
+            } else {
+                name += &format!("\\x{byte:02x}");
+            }
+        }
+        units.push(format!("{name}.mount"));
+        name.push('-');
+    }
+    units
 }
 
 /// The shipped unit's `ExecStart` line, with another settings file.
@@ -53,7 +72,15 @@ impl MachineFiles {
     /// What the shipped unit lacks for these directories; empty if nothing.
     fn drop_in(&self) -> String {
         let own_data = self.data.iter().filter(|dir| **dir != default_data(self.role));
-        let unit: Vec<_> = own_data.map(|dir| format!("RequiresMountsFor={}", word(dir))).collect();
+        let dependency = |dir: &PathBuf| {
+            if self.data.len() == 1 {
+                return format!("RequiresMountsFor={}", word(dir));
+            }
+            // One dead disk must not stop the others. `WantsMountsFor=` needs systemd 256.
+            let mounts = mount_units(dir).join(" ");
+            format!("Wants={mounts}\nAfter={mounts}")
+        };
+        let unit: Vec<_> = own_data.map(dependency).collect();
 
         let mut service = Vec::new();
         if !self.has_default_dir() {
@@ -155,6 +182,15 @@ pub fn start(all: &[MachineFiles]) -> Result {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_directory_above_a_path_may_be_its_mount_point() {
+        let units = mount_units(Path::new("/.srv/disk-1.a/é"));
+        assert_eq!(
+            units,
+            [r"\x2esrv.mount", r"\x2esrv-disk\x2d1.a.mount", r"\x2esrv-disk\x2d1.a-\xc3\xa9.mount"]
+        );
+    }
 
     #[test]
     fn a_path_stays_one_word_without_specifiers() {

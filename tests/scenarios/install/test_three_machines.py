@@ -88,8 +88,12 @@ def test_five_commands_make_a_cluster_that_outlives_all_its_machines(sandbox):
     client("diff -r /srv/written /mnt/dfs")
     last = successors[-1]
     wait_for("no damage is left", lambda: last("dfs fsck --deep", check=False) is not None)
-    assert last("grep -h Requires /etc/systemd/system/*/dfs-cluster.conf").split() == [
-        f"RequiresMountsFor=/srv/{name}" for name in ("disk1/chunkd", "disk2/chunkd", "disk1/master")
+
+    # The chunk daemon waits for both of its disks, and needs neither.
+    mounts = [f"srv.mount srv-{disk}.mount srv-{disk}-chunkd.mount" for disk in ("disk1", "disk2")]
+    assert last("grep -hE '^(Requires|Wants|After)' /etc/systemd/system/*/dfs-cluster.conf").splitlines() == [
+        *(f"{key}={units}" for units in mounts for key in ("Wants", "After")),
+        "RequiresMountsFor=/srv/disk1/master",
     ]
 
 
