@@ -38,6 +38,8 @@ ln -sf ../bin/dfs-mount "$prefix/usr/sbin/umount.fuse.dfs"
 for unit in dfs-master.service dfs-chunkd.service dfs-mount@.service dfs-mirror@.service; do
     install -Dm644 "$here/$unit" "$prefix/usr/lib/systemd/system/$unit"
 done
+install -Dm644 "$here/updatedb.conf" "$prefix/usr/lib/systemd/system/plocate-updatedb.service.d/dfs.conf"
+[[ -e $prefix/etc/needrestart/conf.d/dfs.conf ]] || install -Dm644 "$here/needrestart.conf" "$prefix/etc/needrestart/conf.d/dfs.conf"
 install -Dm644 -t "$prefix/usr/share/doc/dfs" "$here"/../{README,CHANGELOG}.md
 for page in "$here"/../docs/{*.md,*/*.md,*.png}; do
     install -Dm644 "$page" "$prefix/usr/share/doc/dfs/${page#"$here"/../}"
