@@ -1,5 +1,6 @@
 # Prometheus alert rules for dfs. docs/operations/troubleshooting.md says what to do about each.
 # A cluster is a job, or the targets of a job that share a `cluster` label.
+# A restart spoils one scrape, however long the interval. So `idelta` makes these rules wait for a second one.
 groups:
   - name: dfs
     interval: 5s
@@ -9,16 +10,20 @@ groups:
         expr: |
           (
             group by (job, cluster) (last_over_time(dfs_master_leader[1d]) or up{job=~"dfs.*"} == 0)
-            unless on (job, cluster) dfs_master_leader == 1
+            unless on (job, cluster) (
+              dfs_master_leader == 1
+              or (dfs_master_leader and idelta(dfs_master_leader[5m]) == -1)
+              or (up and idelta(up[5m]) == -1 and on (job, instance) last_over_time(dfs_master_leader[5m]) == 1)
+            )
           )
-          or on () absent(dfs_master_leader)
-        for: 15s
+          or on () absent(last_over_time(dfs_master_leader[2m]))
+        for: 10s
         labels: {severity: critical}
         annotations:
           summary: "No master leads, so no metadata can be read or changed"
       - alert: DfsTargetDown
-        expr: up{job=~"dfs.*"} == 0
-        for: 10s
+        expr: up{job=~"dfs.*"} == 0 and idelta(up[5m]) == 0
+        for: 5s
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} does not answer"
@@ -29,14 +34,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot serve requests"
       - alert: DfsMasterDown
-        expr: dfs_cluster_master_up == 0
-        for: 10s
+        expr: dfs_cluster_master_up == 0 and idelta(dfs_cluster_master_up[5m]) == 0
+        for: 5s
         labels: {severity: warning}
         annotations:
           summary: "Master {{ $labels.master }} does not answer the leader"
       - alert: DfsChunkdDown
-        expr: dfs_cluster_chunkd_up == 0 unless dfs_cluster_chunkd_maintenance == 1
-        for: 10s
+        expr: dfs_cluster_chunkd_up == 0 and idelta(dfs_cluster_chunkd_up[5m]) == 0 unless dfs_cluster_chunkd_maintenance == 1
+        for: 5s
         labels: {severity: warning}
         annotations:
           summary: "Chunk daemon {{ $labels.node }} is down"

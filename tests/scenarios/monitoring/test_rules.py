@@ -24,7 +24,11 @@ def assert_firing(directory, series, alerts, expected):
         "eval_time": "2m",
         "exp_samples": [{"labels": f"{{{labels}}}", "value": 1} for labels in expected],
     }
-    inputs = [{"series": name, "values": values} for name, values in (healthy | series).items() if values]
+    run_rules(directory, healthy | series, check)
+
+
+def run_rules(directory, series, check):
+    inputs = [{"series": name, "values": values} for name, values in series.items() if values]
     test = {"interval": "5s", "input_series": inputs, "promql_expr_test": [check]}
 
     path = directory / "test.yml"
@@ -42,6 +46,22 @@ def assert_firing(directory, series, alerts, expected):
 def test_a_cluster_without_a_leader_is_critical(tmp_path, labels, up, leader):
     series = {f'up{{{labels},instance="b"}}': up, f'dfs_master_leader{{{labels},instance="b"}}': leader}
     assert_firing(tmp_path, series, 'severity="critical"', [] if leader == ALWAYS else [labels])
+
+
+def every_30_seconds(values, offset=0):
+    return "_ " * offset + " _ _ _ _ _ ".join(values.split())
+
+
+@pytest.mark.parametrize(("up", "leader"), [("1 1 1 1 1 1", "1 1 0 0 0 0"), ("1 1 0 1 1 1", "1 1 stale 0 0 0")])
+def test_a_restart_of_the_leader_raises_no_alert_between_rare_scrapes(tmp_path, up, leader):
+    series = {
+        'up{job="dfs",instance="old"}': every_30_seconds(up),
+        'dfs_master_leader{job="dfs",instance="old"}': every_30_seconds(leader),
+        'up{job="dfs",instance="new"}': every_30_seconds("1 1 1 1 1 1", 5),
+        'dfs_master_leader{job="dfs",instance="new"}': every_30_seconds("0 0 1 1 1 1", 5),
+        'dfs_cluster_master_up{job="dfs",instance="new",master="1"}': every_30_seconds("_ _ 0 1 1 1", 5),
+    }
+    run_rules(tmp_path, series, {"expr": 'count_over_time(ALERTS{alertstate="firing"}[3m])', "eval_time": "3m"})
 
 
 def test_maintenance_silences_only_its_own_daemon(tmp_path):
