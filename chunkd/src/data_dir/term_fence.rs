@@ -66,9 +66,12 @@ impl TermFence {
         let mut files = Vec::with_capacity(dirs.len());
         for dir in dirs.iter().filter(|dir| dir.failure().is_none()) {
             let file = TermFile::new(Arc::clone(dir));
-            match file.open(&*env.disk) {
+            match durable::outwait_shortage(|| file.open(&*env.disk)) {
                 Ok(term) => highest = highest.max(term),
-                Err(error) => dir.fail(&durable::failed("opening", &file.path, error)),
+                // Also after a shortage: without its term, the directory would obey a deposed leader.
+                Err(error) => {
+                    dir.fail(&FsError::from(error).during(format_args!("opening {}", file.path.display())));
+                }
             }
             files.push(Arc::new(file));
         }

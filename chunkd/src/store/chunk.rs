@@ -374,7 +374,12 @@ impl Chunk {
     }
 
     pub(super) fn unreadable(&self, offset: u64, error: &std::io::Error) -> FsError {
-        dfs_chunkfile::read::unreadable(self.id, offset, error)
+        let failure = dfs_chunkfile::read::unreadable(self.id, offset, error);
+        if super::durable::is_shortage(error) {
+            FsError { code: ErrorCode::ErrorUnavailable, ..failure }
+        } else {
+            failure
+        }
     }
 
     /// Reads whole units that cover `length` bytes at `offset`. Blocks.

@@ -188,7 +188,6 @@ impl DataDir {
             return;
         }
 
-        drop(self.lock.lock().take());
         let mut estimate = self.estimate.lock();
         if estimate.failed.is_none() {
             tracing::error!(

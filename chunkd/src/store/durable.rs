@@ -194,11 +194,31 @@ pub fn lacks_descriptors(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
 }
 
+/// Whether a call failed for lack of descriptors or memory.
+#[must_use]
+pub fn is_shortage(error: &io::Error) -> bool {
+    lacks_descriptors(error) || error.kind() == io::ErrorKind::OutOfMemory
+}
+
+/// Repeats a call of the start, which nobody else would repeat, for up to 5 s of a shortage. Blocks.
+///
+/// # Errors
+/// Those of the last call.
+pub fn outwait_shortage<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    for _ in 0..50 {
+        match call() {
+            Err(error) if is_shortage(&error) => std::thread::sleep(std::time::Duration::from_millis(100)),
+            outcome => return outcome,
+        }
+    }
+    call()
+}
+
 /// An I/O error with what was being done, as an answer. A lack of descriptors or memory is
 /// ERROR_UNAVAILABLE, because it passes and says nothing about the disk.
 #[must_use]
 pub fn failed(action: &str, path: &Path, error: io::Error) -> FsError {
-    let is_shortage = lacks_descriptors(&error) || error.kind() == io::ErrorKind::OutOfMemory;
+    let is_shortage = is_shortage(&error);
     let error = FsError::from(error).during(format_args!("{action} {}", path.display()));
     if is_shortage { FsError { code: ErrorCode::ErrorUnavailable, ..error } } else { error }
 }

@@ -173,6 +173,14 @@ impl Store {
 
     /// Closes the files on failed disks, so that those can be unmounted. A later request may open one again.
     pub fn close_failed_disks(&self) {
+        // The last locks stay, or a second daemon or `--erase` could take the directories of this one.
+        let (failed, sound): (Vec<_>, Vec<_>) = self.0.dirs.all.iter().partition(|dir| dir.has_failed());
+        if !sound.is_empty() {
+            for dir in failed {
+                drop(dir.lock.lock().take());
+            }
+        }
+
         let is_due =
             |dir: &&Arc<DataDir>| dir.has_failed() && dir.has_open_files.swap(false, Ordering::AcqRel);
         if self.0.dirs.all.iter().filter(is_due).count() == 0 {
@@ -517,7 +525,7 @@ impl StoreContext {
         for byte in (part..=255).step_by(usize::from(SCANS)) {
             let folder = dir.path.join("chunks").join(format!("{byte:02x}"));
             let call = dir.reads.begin();
-            let paths = self.env.disk.list(&folder)?;
+            let paths = durable::outwait_shortage(|| self.env.disk.list(&folder))?;
             drop(call);
 
             for path in paths {
@@ -535,8 +543,9 @@ impl StoreContext {
                 };
 
                 let on_progress = || dir.reads.record_progress();
-                let opened =
-                    recovery::open_with_progress(&*self.env.disk, &path, id, self.cluster, &on_progress);
+                let opened = durable::outwait_shortage(|| {
+                    recovery::open_with_progress(&*self.env.disk, &path, id, self.cluster, &on_progress)
+                });
                 drop(call);
 
                 match opened {

@@ -38,6 +38,10 @@ pub(super) fn record_replica_error(activity: &str, chunk: ChunkId, node: NodeId,
 
 /// Records a fault from the error of a daemon that should have a complete replica.
 pub(super) fn record_fault(manager: &ChunkManager, id: ChunkId, node: NodeId, error: &FsError) {
+    // The daemon lacks descriptors or memory.
+    if error.code == v1::ErrorCode::ErrorUnavailable {
+        return record_replica_error("checking", id, node, error);
+    }
     // An I/O error is expected while the disk hangs, and says nothing about the data.
     if error.code == v1::ErrorCode::ErrorIo && manager.repairs.is_away(id, node) {
         return;

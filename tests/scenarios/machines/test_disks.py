@@ -41,7 +41,7 @@ def test_a_disk_without_inodes_leaves_new_chunks_to_the_other(sandbox):
         (large / str(number)).touch()
     cluster.wait_for("it counts as full", lambda: cluster.status()["nodes"][0]["free_bytes"] < 50 * MIB)
     cluster.dfs("--timeout", 30, "put", "-", "/file", input="data")
-    assert cluster.status()["nodes"][0]["failed_directories"] == 0
+    assert "has failed" not in cluster.log("chunkd-1")
 
 
 @pytest.mark.needs("mkfs.ext4")

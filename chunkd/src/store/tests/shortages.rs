@@ -31,3 +31,20 @@ async fn a_sync_that_cannot_open_its_directory_is_repeated() {
     disk.cut_power(|| false);
     assert_eq!(open(&disk).await.found(ID).expect("it is durable").length, 200);
 }
+
+#[tokio::test]
+async fn a_start_finds_its_replicas_after_a_shortage() {
+    let disk = TestDisk::default();
+    add(&open(&disk).await, 1, 0, 100, true).await.expect("synced");
+
+    *disk.faults.shortage.lock() = Some(libc::ENFILE);
+    let faults = std::sync::Arc::clone(&disk.faults);
+    let relief = std::thread::spawn(move || {
+        std::thread::sleep(std::time::Duration::from_millis(200));
+        *faults.shortage.lock() = None;
+    });
+
+    let store = open(&disk).await;
+    relief.join().expect("it ends");
+    assert_eq!(store.found(ID).expect("it is found").length, 100);
+}

@@ -86,6 +86,10 @@ pub(crate) async fn reconcile_replica(
                 }
             }
         }
+        Err(OrderError::Refused(error)) if error.code == v1::ErrorCode::ErrorUnavailable => {
+            record_replica_error("closing", id, node, &error);
+            return Ok(again);
+        }
         Err(OrderError::Refused(error)) if listed => record_fault(manager, id, node, &error),
         Err(OrderError::Refused(error)) => {
             tracing::info!(chunk = %id, node = nodes::hex(node), %error, "cannot close an uncounted replica");
