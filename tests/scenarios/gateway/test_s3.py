@@ -266,6 +266,7 @@ def test_multipart_uploads_join_their_parts_by_reference(site, admin):
         ("EntityTooSmall", parts),
         ("InvalidPartOrder", parts[::-1]),
         ("InvalidPart", [parts[0] | {"PartNumber": 2}]),
+        ("InvalidPart", [parts[0] | {"ChecksumSHA512": "AAAA"}]),
     ]:
         fails(code, bucket.complete_multipart_upload, **upload, MultipartUpload={"Parts": listed})
 

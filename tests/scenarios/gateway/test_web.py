@@ -143,3 +143,8 @@ def test_an_encrypted_cluster_confirms_server_side_encryption(sandbox):
     assert bucket.head_object(Key="key")["ServerSideEncryption"] == "AES256"
     assert run("grep", "-rq", "plain text", site.home / "data", check=False).returncode == 1
     fails("NotImplemented", bucket.write, key="key", ServerSideEncryption="aws:kms")
+
+    rule = {"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "AES256"}}
+    bucket.put_bucket_encryption(ServerSideEncryptionConfiguration={"Rules": [rule]})
+    rule["BlockedEncryptionTypes"] = {"EncryptionType": ["SSE-C"]}
+    fails("NotImplemented", bucket.put_bucket_encryption, ServerSideEncryptionConfiguration={"Rules": [rule]})

@@ -2,9 +2,8 @@
 
 use crate::s3::Store;
 use crate::s3::errors::{Error, Result, custom, refuse};
-use crate::s3::request::RawDocument;
 use hyper::StatusCode;
-use s3s::{dto, xml};
+use s3s::dto;
 use std::collections::HashSet;
 
 const TAGS_MAX: usize = 50;
@@ -27,20 +26,9 @@ fn check_tags(tags: &[dto::Tag]) -> Result<()> {
     Ok(())
 }
 
-/// The tags in the document of `CreateBucket`, which the library does not know.
-pub fn initial_tags(document: Option<&RawDocument>) -> Result<Option<dto::Tagging>> {
-    let Some(text) = document.and_then(RawDocument::get) else { return Ok(None) };
-    let mut tag_set = Vec::new();
-    let read = xml::Deserializer::new(text).named_element("CreateBucketConfiguration", |root| {
-        root.for_each_element(|element, name| match name {
-            b"Tags" => element.for_each_element(|tag, _| tag.content().map(|tag| tag_set.push(tag))),
-            _ => element.text(|_| Ok(())),
-        })
-    });
-    if read.is_err() {
-        refuse!(MalformedXML, "A tag has a key and a value.");
-    }
-
+/// The tags in the document of `CreateBucket`.
+pub fn initial_tags(document: Option<&dto::CreateBucketConfiguration>) -> Result<Option<dto::Tagging>> {
+    let tag_set = document.and_then(|document| document.tags.clone()).unwrap_or_default();
     check_tags(&tag_set)?;
     Ok(if tag_set.is_empty() { None } else { Some(dto::Tagging { tag_set }) })
 }
@@ -93,6 +81,10 @@ impl Store<'_> {
         else {
             refuse!(MalformedXML, "The configuration has one rule, with a default.")
         };
+
+        if configuration.rules.iter().any(|rule| rule.blocked_encryption_types.is_some()) {
+            refuse!(NotImplemented, "BlockedEncryptionTypes is not supported.");
+        }
 
         self.require_encryption(default.sse_algorithm.as_str())?;
         if default.kms_master_key_id.is_some() {

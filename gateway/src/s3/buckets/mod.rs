@@ -6,7 +6,6 @@ mod removal;
 
 use super::acl::AclRequest;
 use super::errors::{Error, Result, refuse};
-use super::request::RawDocument;
 use super::{Store, time};
 use crate::files::found;
 use crate::sorted_dirs::{children, without_slash};
@@ -67,11 +66,11 @@ impl Store<'_> {
     /// each upload.
     pub async fn create_bucket(
         &self,
-        S3Request { input, headers, extensions, .. }: S3Request<dto::CreateBucketInput>,
+        S3Request { input, headers, .. }: S3Request<dto::CreateBucketInput>,
     ) -> Result<S3Response<dto::CreateBucketOutput>> {
         let name = &input.bucket;
         let acl = self.bucket_acl(&headers).await?;
-        let tagging = configuration::initial_tags(extensions.get::<RawDocument>())?;
+        let tagging = configuration::initial_tags(input.create_bucket_configuration.as_ref())?;
         let wants_lock = input.object_lock_enabled_for_bucket == Some(true);
         if wants_lock {
             self.require_lock_grant()?;

@@ -228,6 +228,11 @@ fn describes(listed: &dto::CompletedPart, etag: &dto::ETag, checksum: Option<&st
         &listed.checksum_crc64nvme,
         &listed.checksum_sha1,
         &listed.checksum_sha256,
+        &listed.checksum_sha512,
+        &listed.checksum_md5,
+        &listed.checksum_xxhash3,
+        &listed.checksum_xxhash64,
+        &listed.checksum_xxhash128,
     ];
     listed.e_tag.as_ref() == Some(etag) && sums.into_iter().flatten().all(|sum| checksum == Some(sum))
 }

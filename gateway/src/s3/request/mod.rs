@@ -9,7 +9,7 @@ pub mod signature;
 pub mod target;
 mod xml_body;
 
-pub use xml_body::{RawDocument, XML_BYTES_MAX};
+pub use xml_body::XML_BYTES_MAX;
 
 use super::errors::{Result, refuse};
 use super::service::Service;

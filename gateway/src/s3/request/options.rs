@@ -156,7 +156,8 @@ pub fn check_parameters(call: &str, query: &Parameters) -> Result<()> {
             matches!(name, "AWSAccessKeyId" | "Expires" | "Signature" | "content-type" | "content-md5");
         is_signature || name == "versionId" || name.to_ascii_lowercase().starts_with("x-")
     };
-    if is_plain && !query.0.iter().all(|(name, _)| is_known(name)) {
+    let is_listening = call.starts_with("List") && query.has("events");
+    if is_listening || (is_plain && !query.0.iter().all(|(name, _)| is_known(name))) {
         refuse!(NotImplemented, "This subresource is not supported.");
     }
 
@@ -212,5 +213,6 @@ mod tests {
         assert_eq!(check("DeleteObject", "annotation"), "NotImplemented");
         assert_eq!(check("PutObject", "versionId=1"), "InvalidArgument");
         assert_eq!(check("GetObject", "partNumber=1"), "OK");
+        assert_eq!(check("ListObjects", "events"), "NotImplemented");
     }
 }

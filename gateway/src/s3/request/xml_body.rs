@@ -10,7 +10,7 @@ use hyper::{HeaderMap, StatusCode, header};
 use parking_lot::Mutex;
 use s3s::{S3Error, S3Result, s3_error};
 use std::io;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 /// Enough to complete an upload of 10,000 parts with checksums.
 pub const XML_BYTES_MAX: usize = 4 << 20;
@@ -29,21 +29,10 @@ impl Fault {
     }
 }
 
-/// A request's XML, once the library has read it. It travels as an extension of the request.
-#[derive(Clone, Default)]
-pub struct RawDocument(Arc<OnceLock<Vec<u8>>>);
-
-impl RawDocument {
-    pub fn get(&self) -> Option<&[u8]> {
-        self.0.get().map(Vec::as_slice)
-    }
-}
-
 struct Check {
     left: usize,
     digests: Option<Digests>,
     received: Vec<u8>,
-    document: RawDocument,
 }
 
 impl Check {
@@ -60,14 +49,12 @@ impl Check {
             digests.update(&xml);
             digests.verify(&HeaderMap::new())?;
         }
-        super::document::check(&xml)?;
-        self.document.0.get_or_init(|| xml);
-        Ok(())
+        super::document::check(&xml)
     }
 }
 
 /// `completes_upload`: the checksum is the object's, and not the body's.
-pub fn watch(mut request: Request, completes_upload: bool) -> Result<(Request, Fault)> {
+pub fn watch(request: Request, completes_upload: bool) -> Result<(Request, Fault)> {
     let fault = Fault::default();
     let length = text_header(request.headers(), header::CONTENT_LENGTH).and_then(|text| text.parse().ok());
     let Some(left @ 1..) = length else { return Ok((request, fault)) };
@@ -80,9 +67,7 @@ pub fn watch(mut request: Request, completes_upload: bool) -> Result<(Request, F
         headers if completes_upload => Some(Digests::of_md5(headers)?),
         headers => Some(Digests::new(headers)?),
     };
-    let document = RawDocument::default();
-    request.extensions_mut().insert(document.clone());
-    let mut check = Check { left, digests, received: Vec::new(), document };
+    let mut check = Check { left, digests, received: Vec::new() };
 
     let recorded = fault.clone();
     *fault.0.lock() = Some(s3_error!(IncompleteBody, "The body is cut off, or does not match its SHA-256."));
