@@ -164,6 +164,7 @@ impl FileCache {
     /// Raises the kernel's size to that of `attr`, unless it has that already.
     pub async fn raise_size(self: &Arc<Self>, open: &OpenInode, attr: &Attr) {
         let ino = open.ino;
+        let _raising = open.raises.read().await;
         let term = self.client.lease_term(ino);
         let current = self.client.attr_at_once(ino).map(|(current, _)| current.size);
         let size = current.unwrap_or(attr.size);

@@ -37,7 +37,7 @@ use tokio::runtime::Handle;
 /// # Lock order
 ///
 /// ```text
-/// of one open inode: storing ─▶ quiet ─▶ fills
+/// of one open inode: storing ─▶ quiet ─▶ fills, and raises ─▶ fills
 /// requests ─▶ the client's locks
 /// ```
 pub struct FileCache {

@@ -43,6 +43,8 @@ pub struct OpenInode {
     pub(super) fills: RwLock<()>,
     /// Counts the direct writes, so that a fill detects one that has overtaken it.
     pub(super) buffered: AtomicU64,
+    /// Shared from reading a size until the kernel has been raised to it. A truncation waits for that.
+    pub(super) raises: RwLock<()>,
     /// The lease under which the pages after the end are about to be dropped.
     pub(super) padded_in: Mutex<Option<LeaseTerm>>,
 
@@ -77,6 +79,7 @@ impl OpenInode {
             pages_end: AtomicU64::new(0),
             fills: RwLock::default(),
             buffered: AtomicU64::new(0),
+            raises: RwLock::default(),
             padded_in: Mutex::default(),
             storing: tokio::sync::Mutex::default(),
             quiet: Arc::default(),

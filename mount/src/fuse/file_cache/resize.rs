@@ -34,6 +34,12 @@ impl FileCache {
         if result.is_err() {
             self.inodes.kernel_size(ino, KernelSize::truncation_failed);
         }
+
+        // A notification of the old size must not follow the reply. No helper could lower it again while the
+        // truncating thread waits for a page, so a fill would be padded with zeroes.
+        if let Some(open) = self.open.get(ino) {
+            drop(open.raises.write().await);
+        }
         result
     }
 
