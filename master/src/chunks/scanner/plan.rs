@@ -128,7 +128,8 @@ pub(super) fn needs_another(chunk: &ChunkState, holders: &[Holder], candidates: 
     let could_grow = too_few && candidates.iter().any(could);
     // A backup may refer to committed bytes that no file uses any more.
     let has_bytes = chunk.live > 0 || chunk.committed > 0;
-    (has_bytes && holders.iter().any(is_lost)) || (could_grow && (has_bytes || below_quorum))
+    // Even an empty one would keep its dead daemon from being removed.
+    holders.iter().any(is_lost) || (could_grow && (has_bytes || below_quorum))
 }
 
 #[cfg(test)]
@@ -177,5 +178,18 @@ mod tests {
         assert!(needs_another(&chunk(&[1], 0), &[], &daemons), "it is below the write quorum");
         assert!(!needs_another(&chunk(&[2, 4], 7), &[], &daemons), "the others have no space");
         assert!(!needs_another(&chunk(&[1, 2, 3], 7), &[], &daemons), "as many as are wanted");
+
+        let holder = |node, health| Holder {
+            node: NodeId(node),
+            domain: Domain::default(),
+            health,
+            draining: false,
+            in_maintenance: false,
+            reported: true,
+            fill: 0,
+        };
+        let spare = chunk(&[1, 2, 3], 0);
+        assert!(needs_another(&spare, &[holder(1, Health::Up), holder(2, Health::Dead)], &daemons));
+        assert!(!needs_another(&spare, &[holder(1, Health::Up), holder(2, Health::Up)], &daemons));
     }
 }
