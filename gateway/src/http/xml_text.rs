@@ -2,28 +2,31 @@
 //! references, and one of them would make a client reject the whole listing.
 
 use bytes::Bytes;
-use std::fmt::Write;
 
 pub fn is_illegal(character: char) -> bool {
     matches!(character, '\0'..='\u{8}' | '\u{b}' | '\u{c}' | '\u{e}'..='\u{1f}' | '\u{fffe}' | '\u{ffff}')
 }
 
-/// Percent-encodes those characters. Also escapes carriage returns, which a parser would change to line feeds.
+/// Percent-encodes those characters.
+pub fn legal(text: &str) -> String {
+    let mut legal = String::with_capacity(text.len());
+    for character in text.chars() {
+        if is_illegal(character) {
+            legal.push_str(&super::encode(character.to_string()));
+        } else {
+            legal.push(character);
+        }
+    }
+    legal
+}
+
+/// [`legal`] for a document. Also escapes carriage returns, which a parser would change to line feeds.
 pub fn make_valid(xml: Bytes) -> Bytes {
     let text = String::from_utf8_lossy(&xml);
     if !text.contains(|character| is_illegal(character) || character == '\r') {
         return xml;
     }
-
-    let mut valid = String::with_capacity(text.len());
-    for character in text.chars() {
-        let _infallible = match character {
-            '\r' => valid.write_str("&#13;"),
-            _ if is_illegal(character) => valid.write_str(&super::encode(character.to_string())),
-            _ => valid.write_char(character),
-        };
-    }
-    valid.into()
+    legal(&text).replace('\r', "&#13;").into()
 }
 
 #[cfg(test)]

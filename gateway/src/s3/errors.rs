@@ -1,6 +1,6 @@
 //! File system errors as S3 errors. Clients decide by the code and the status whether to try again.
 
-use crate::http::{explain, status_of};
+use crate::http::{explain, status_of, xml_text};
 use dfs_client::{ErrorCode, FsError};
 use hyper::StatusCode;
 use s3s::{S3Error, S3ErrorCode};
@@ -42,15 +42,23 @@ pub fn custom(status: StatusCode, code: &'static str, message: impl Into<String>
 
 impl From<Error> for S3Error {
     fn from(error: Error) -> Self {
-        match error {
+        expressible(match error {
             Error::Protocol(error) => error,
             Error::FileSystem(cause) => {
                 let mut error = translate(&cause);
                 error.set_source(Box::new(cause));
                 error
             }
-        }
+        })
     }
+}
+
+/// The library replaces an error whose message has a control character by one of its own.
+pub fn expressible(mut error: S3Error) -> S3Error {
+    if let Some(message) = error.message().map(xml_text::legal) {
+        error.set_message(message);
+    }
+    error
 }
 
 fn translate(error: &FsError) -> S3Error {

@@ -46,7 +46,7 @@ impl Encoding {
     }
 
     pub fn key(self, key: &str) -> Option<String> {
-        Some(if self.is_url { http::encode(key) } else { key.to_owned() })
+        Some(if self.is_url { http::encode(key) } else { xml_text::legal(key) })
     }
 
     pub fn unless_empty(self, key: &str) -> Option<String> {

@@ -1,5 +1,6 @@
 //! The last step of every response: its request id, and corrections of what the library has written.
 
+use super::errors::expressible;
 use super::request::keep_alive::Pending;
 use crate::http::{self, Failure, Response, text_header, xml_text};
 use bytes::Bytes;
@@ -9,6 +10,7 @@ use s3s::{S3Error, S3Result};
 
 pub fn finish(served: S3Result<Response>) -> Response {
     let mut response = served
+        .map_err(expressible)
         .or_else(S3Error::to_http_response)
         .unwrap_or_else(|error| Failure::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into());
 

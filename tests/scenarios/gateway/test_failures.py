@@ -42,6 +42,15 @@ def test_control_characters_leave_listings_valid(admin, bucket):
         listing = ElementTree.fromstring(admin.signed("GET", f"/{bucket.name}{query}").data)
         assert [key.text for key in listing.findall(".//{*}Key")] == ["a%01", "b\r"]
 
+    upload = {"Key": "c\x01", "UploadId": bucket.create_multipart_upload(Key="c\x01")["UploadId"]}
+    part = {"PartNumber": 1, "ETag": bucket.upload_part(**upload, PartNumber=1, Body=b"x")["ETag"]}
+    assert bucket.list_parts(**upload)["Key"] == "c%01"
+    assert bucket.complete_multipart_upload(**upload, MultipartUpload={"Parts": [part]})["Key"] == "c%01"
+
+    (bucket.dir.parent / f"{bucket.name}\x01").mkdir()
+    assert admin.signed("GET", "/").status == 200
+    (bucket.dir.parent / f"{bucket.name}\x01").rmdir()
+
 
 def test_a_date_from_windows_is_set_or_refused(admin, ann):
     bucket = Bucket.from_mount(admin)

@@ -8,6 +8,7 @@ use super::acl::AclRequest;
 use super::errors::{Error, Result, refuse};
 use super::{Store, time};
 use crate::files::found;
+use crate::http::xml_text::legal;
 use crate::sorted_dirs::{children, without_slash};
 use dfs_client::{ErrorCode, Inode};
 use s3s::{S3Request, S3Response, dto};
@@ -48,7 +49,7 @@ impl Store<'_> {
             .filter(|_| is_truncated)
             .map(|name| String::from_utf8_lossy(without_slash(name)).into_owned());
         let bucket = |(name, dir): (_, Inode)| dto::Bucket {
-            name: String::from_utf8(name).ok(),
+            name: String::from_utf8(name).ok().as_deref().map(legal),
             creation_date: Some(time(dir.attr().btime)),
             ..Default::default()
         };
@@ -58,7 +59,7 @@ impl Store<'_> {
             buckets,
             continuation_token,
             owner: Some(self.owner()),
-            prefix: input.prefix,
+            prefix: input.prefix.as_deref().map(legal),
         })
     }
 

@@ -60,7 +60,7 @@ impl Store<'_> {
             checksum_type: payload::checksum_fields(object.checksum()).checksum_type,
             location: Some(crate::http::encode(key::path(&input.bucket, &input.key)?)),
             bucket: Some(input.bucket),
-            key: Some(input.key),
+            key: Some(crate::http::xml_text::legal(&input.key)),
             ..with_checksum!(object.checksum(), CompleteMultipartUploadOutput, Default::default())
         };
         Ok(S3Response::with_headers(output, headers))

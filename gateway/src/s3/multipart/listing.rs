@@ -40,7 +40,7 @@ impl Store<'_> {
             parts: Some(parts),
             max_parts: limit.try_into().ok(),
             bucket: Some(input.bucket),
-            key: Some(input.key),
+            key: Some(crate::http::xml_text::legal(&input.key)),
             upload_id: Some(input.upload_id),
             owner: Some(self.owner()),
             storage_class: Some(dto::StorageClass::from_static("STANDARD")),

@@ -213,7 +213,7 @@ impl Store<'_> {
 
         let output = dto::CreateMultipartUploadOutput {
             bucket: Some(bucket.name),
-            key: Some(key),
+            key: Some(crate::http::xml_text::legal(&key)),
             upload_id: Some(id),
             checksum_algorithm,
             checksum_type: record.options.get("x-amz-checksum-type").cloned().map(Into::into),

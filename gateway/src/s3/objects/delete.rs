@@ -132,7 +132,7 @@ impl Store<'_> {
         let mut deleted = Vec::new();
         let mut errors = Vec::new();
         for (dto::ObjectIdentifier { key, version_id, .. }, result) in results {
-            let key = Some(key);
+            let key = Some(crate::http::xml_text::legal(&key));
             match result.map_err(S3Error::from) {
                 Ok(Deleted { marker }) => deleted.push(dto::DeletedObject {
                     key,

@@ -1,5 +1,6 @@
 //! An object's tags.
 
+use crate::http::xml_text::legal;
 use crate::s3::Store;
 use crate::s3::errors::Result;
 use crate::s3::record::Record;
@@ -14,7 +15,9 @@ impl Store<'_> {
         let (_, selected, _) = self.open(&input.bucket, &input.key, input.version_id.as_deref()).await?;
         let tags = selected.object.record.tags.into_iter();
         Ok(dto::GetObjectTaggingOutput {
-            tag_set: tags.map(|(key, value)| dto::Tag { key: Some(key), value: Some(value) }).collect(),
+            tag_set: tags
+                .map(|(key, value)| dto::Tag { key: Some(legal(&key)), value: Some(legal(&value)) })
+                .collect(),
             version_id: selected.id,
         })
     }

@@ -156,8 +156,8 @@ pub fn check_parameters(call: &str, query: &Parameters) -> Result<()> {
             matches!(name, "AWSAccessKeyId" | "Expires" | "Signature" | "content-type" | "content-md5");
         is_signature || name == "versionId" || name.to_ascii_lowercase().starts_with("x-")
     };
-    let is_listening = call.starts_with("List") && query.has("events");
-    if is_listening || (is_plain && !query.0.iter().all(|(name, _)| is_known(name))) {
+    let is_unknown_call = call == "RenameObject" || (call.starts_with("List") && query.has("events"));
+    if is_unknown_call || (is_plain && !query.0.iter().all(|(name, _)| is_known(name))) {
         refuse!(NotImplemented, "This subresource is not supported.");
     }
 
