@@ -33,8 +33,17 @@ async fn a_large_file_comes_back_from_memory_and_from_the_daemons() {
             .unwrap()
             .is_empty()
     );
+}
 
-    // Adjacent records become one slice, and full chunks are handed back for sealing.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn adjacent_records_become_one_slice_and_full_chunks_are_handed_back() {
+    // With more daemons, a backlog would be striped over chunks that do not fill.
+    let cluster = Cluster::start(1, 1, 4 << 20).await;
+    let data =
+        cluster.client_with(DataConfig { write_behind: Duration::from_secs(3600), ..DataConfig::default() });
+    write(&data, 7, 0, &pattern(1, (9 << 20) + 12_345), 100_000).await;
+    data.flush(InodeNo(7)).await.unwrap();
+
     assert!(
         cluster.books(|books| books.commits.iter().map(|commit| commit.slices.len()).sum::<usize>()) <= 8
     );

@@ -41,7 +41,7 @@ fn finish(mut world: World) {
 
 #[test]
 fn a_backlog_uses_more_chunks_on_more_disks() {
-    for (nodes, stripes) in [(2, 2), (4, 8), (6, 12)] {
+    for (nodes, stripes) in [(2, 2), (4, 12), (6, 18)] {
         let mut world = cluster(nodes);
         write_backlog(&mut world);
         for _ in 0..4 {
@@ -74,13 +74,14 @@ fn a_slow_link_gets_few_chunks() {
         answer_after(&mut world, 3000, None);
     }
 
-    assert_eq!(used_chunks(&world), 5, "the first four, and one for their rate");
+    assert_eq!(used_chunks(&world), 11, "the first eight, and three for their rate");
     finish(world);
 }
 
 #[test]
 fn a_chunk_that_lags_gets_no_more_of_a_stream() {
     let mut world = cluster(4);
+    world.write(1, 60 << 20, 60 * MIB);
     write_backlog(&mut world);
     let slow = world.appends[0].chunk;
     answer_after(&mut world, 3000, Some(slow));
