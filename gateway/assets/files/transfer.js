@@ -117,7 +117,9 @@ export async function send(transfer) {
     } catch (error) {
       signal.throwIfAborted();
       if (mayHaveArrived && statusOf(error) === 409)
-        throw new Error("A file has this name now. It may be this upload, whose confirmation was lost.");
+        throw new Error("A file has this name now. It may be this upload, whose confirmation was lost.", {
+          cause: error,
+        });
       mayHaveArrived = furthest >= file.size;
 
       if (!isTemporary(error) || ++retries > RETRIES_MAX) throw error;
