@@ -38,7 +38,7 @@ impl Session {
         let now = Instant::now();
         let ino = open.ino;
         let ops = &state.async_meta;
-        let is_settled = ops.replay.is_over() && ops.tracker.of(ino) == Barrier::Nothing;
+        let is_settled = ops.replay.is_idle() && ops.tracker.of(ino) == Barrier::Nothing;
         // For a user identity the master also checks the file's path.
         let is_path_settled = self.user().is_none() || !ops.tracker.is_changing_any_rights();
         let may_be_async = is_settled
