@@ -70,6 +70,9 @@ impl SessionState {
             async_meta: AsyncOps {
                 queue: OrderedQueue::default(),
                 next_place: 1,
+                refused_creators: LruCache::sparse(
+                    NonZeroUsize::MIN.saturating_add(dfs_proto::limits::BEHIND_MAX),
+                ),
                 replay: Replay::default(),
                 tracker: OpTracker::default(),
                 journal: None,
@@ -165,6 +168,8 @@ pub(super) struct AsyncOps {
     pub replay: Replay,
     /// Which operations are unanswered, and what must wait for them.
     pub tracker: OpTracker,
+    /// Who made the latest files that the master has refused, by inode.
+    pub refused_creators: LruCache<u64, v1::Cred>,
     /// Only a mount has one.
     pub journal: Option<Arc<Journal>>,
 }
@@ -186,6 +191,10 @@ impl AsyncOps {
             && !matches!(change, mutation::Op::Commit(_))
         {
             let (touched, born) = tracker::touched(change, &made);
+            if let Some((ino, creator)) = born.zip(request.cred.clone()) {
+                self.refused_creators.put(ino, creator);
+            }
+
             let concerned = if pending.is_reported_by_fence() { &[] } else { &touched[..] };
             // The data is stored even if no version is, so the program gets no error.
             if !change.keeps_version() {

@@ -116,9 +116,12 @@ impl Session {
         self.shared.state().async_meta.tracker.failures.last(ino)
     }
 
-    /// The user who last opened a file for writing, while it is open at the master.
+    /// The user who last opened a file for writing, while it is open at the master. If the master has
+    /// refused to create it: its creator.
     pub(crate) fn writer_of(&self, ino: InodeNo) -> Option<Cred> {
-        self.shared.state().handles.reclaim.writer(ino.get()).cloned()
+        let state = self.shared.state();
+        let creator = || state.async_meta.refused_creators.peek(&ino.get());
+        state.handles.reclaim.writer(ino.get()).or_else(creator).cloned()
     }
 
     /// Whether the buffered data of a file may come from another user than [`Session::writer_of`].
