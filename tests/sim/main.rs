@@ -487,7 +487,7 @@ fn shows(defect: Defect) -> (Scenario, &'static str, u64) {
         Defect::LateInvalidation => (Scenario::Shared, "no order", 1),
         Defect::GrantedTwice => (Scenario::Shared, "no order", 5),
         Defect::RangesOverlap => (Scenario::Ranges, "no order", 1),
-        Defect::AckBeforeSync => (Scenario::World, "I1:", 50),
+        Defect::AckBeforeSync => (Scenario::World, "I1:", 60),
         Defect::CommittedUnsynced => (Scenario::World, "I1:", 2),
         Defect::CutEarly => (Scenario::World, "I1:", 2),
         Defect::TermUnchecked => (Scenario::World, "I1:", 1),
