@@ -8,6 +8,7 @@ mod obstacle;
 pub mod plan;
 pub(crate) mod queue;
 mod run;
+mod senders;
 pub(crate) mod targets;
 
 pub(crate) use run::{

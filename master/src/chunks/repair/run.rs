@@ -5,6 +5,7 @@ use super::forecast::Forecast;
 use super::members::Subject;
 use super::plan::{Step, Urgency};
 use super::queue::{Claim, Repairs};
+use super::senders::Senders;
 use super::targets::MoveTargets;
 use crate::chunks::host_loss;
 use crate::chunks::manager::ChunkManager;
@@ -62,6 +63,7 @@ impl BackgroundJob for Repairer {
         let repairs = &manager.repairs;
         let mut running = FuturesUnordered::new();
         let mut forecast = Forecast::default();
+        let mut senders = Senders::default();
         loop {
             if repairs.inner().closed {
                 return;
@@ -69,27 +71,35 @@ impl BackgroundJob for Repairer {
 
             forecast.expire(manager.now());
             while running.len() < STEPS_AT_ONCE
-                && let Some((chunk, claim, step)) =
+                && let Some((chunk, claim, mut step)) =
                     next_step(repairs, || first_step(&manager, &forecast)).await
             {
                 let mut pending = None;
                 let mut involved = Vec::new();
-                if let Step::Copy { to, .. } = &step {
+                let mut sender = None;
+                if let Step::Copy { to, sources, .. } = &mut step {
                     // The chunk scanner finds the chunk again.
                     let Some(replica) = manager.nodes.begin_replicas([*to]) else { continue };
                     pending = Some(replica);
                     repairs.begin(*to);
                     involved = forecast_copy(&manager, &mut forecast, &chunk, *to);
                     manager.nodes.expect_bytes(*to, i64::try_from(chunk.committed).unwrap_or(i64::MAX));
+
+                    let faults = repairs.faults(ChunkId(chunk.chunk));
+                    sender = senders
+                        .begin(sources, |node| (faults.contains_key(&node), manager.nodes.health(node)));
                 }
                 let work = run_step(&manager, chunk, claim, step, pending);
-                running.push(futures::future::join(work, std::future::ready(involved)));
+                running.push(futures::future::join(work, std::future::ready((involved, sender))));
             }
 
             tokio::select! {
-                Some((result, involved)) = running.next(), if !running.is_empty() => {
+                Some((result, (involved, sender))) = running.next(), if !running.is_empty() => {
                     if result.is_err() {
                         return;
+                    }
+                    if let Some(sender) = sender {
+                        senders.end(sender);
                     }
                     for node in involved {
                         forecast.end(node, manager.now());
