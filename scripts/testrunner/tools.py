@@ -73,18 +73,12 @@ def _add_to_path(directory: Path) -> None:
     os.environ["PATH"] = f"{directory}{os.pathsep}{os.environ['PATH']}"
 
 
-def conda_environment(prefix: Path, packages: list[str]) -> None:
-    """Installs packages from conda-forge in a directory."""
-    if shutil.which("micromamba"):
-        create = ["micromamba", "create", "-y", "-q", "-p", str(prefix), "-c", "conda-forge"]
-        _install(" ".join(packages), [*create, *packages])
-
-
 def conda(name: str, version: str, program: str | None = None) -> None:
     """Puts a package from conda-forge on PATH. `program`: one that it has, if none has its name."""
     prefix = TOOLS / f"{name}-{version}"
-    if not (prefix / "bin" / (program or name)).exists():
-        conda_environment(prefix, [f"{name}={version}"])
+    if not (prefix / "bin" / (program or name)).exists() and shutil.which("micromamba"):
+        package = f"{name}={version}"
+        _install(package, ["micromamba", "create", "-y", "-q", "-p", str(prefix), "-c", "conda-forge", package])
     # At the end, so that the programs of its dependencies replace none of the system's.
     os.environ["PATH"] += f"{os.pathsep}{prefix / 'bin'}"
 
