@@ -2,6 +2,7 @@
 //! taken, so that writers of different files copy in parallel. No I/O.
 
 use bytes::BytesMut;
+use dfs_env::allocator::bulk_buffer;
 use dfs_proto::limits::RECORD_MAX;
 
 /// A shorter write is copied faster than the lock is taken twice.
@@ -37,7 +38,7 @@ impl Payload<'_> {
         // A stream that has filled one record will most likely fill the next.
         let is_stream = len + first.len() == RECORD_MAX;
         let further = rest.chunks(RECORD_MAX).map(|bytes| {
-            let mut part = BytesMut::with_capacity(if is_stream { RECORD_MAX } else { bytes.len() });
+            let mut part = bulk_buffer(if is_stream { RECORD_MAX } else { bytes.len() });
             part.extend_from_slice(bytes);
             part
         });
