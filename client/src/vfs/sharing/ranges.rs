@@ -1,7 +1,7 @@
 //! Writing one file together with other clients, under range leases (`docs/design/leases.md`).
 
 use crate::leases::{Coverage, LeaseTerm, Ranges};
-use crate::vfs::{Client, ClientState};
+use crate::vfs::{Client, ClientState, OpenFile};
 use dfs_proto::limits::{LEASE_RANGES_MAX, RANGES_AHEAD_MAX};
 use dfs_proto::v1::{self, Attr, ByteRange, RangeAsk};
 use dfs_proto::{FeatureLevel, FsResult, InodeNo};
@@ -38,6 +38,19 @@ impl ClientState {
         let Some(request) = self.range_request(ino, &range) else { return self.lease_for_writing(ino).await };
         self.drop_used_ranges(ino).await?;
         self.request_write_lease(ino, Some(request)).await
+    }
+
+    /// Call after a write. Other clients fill the gaps between interleaved records, so those are sent without
+    /// waiting for their neighbours.
+    pub(in crate::vfs) fn follow_pattern(&self, file: &OpenFile, write: Range<u64>) {
+        let mut pattern = file.state.write_pattern.lock();
+        pattern.wrote(write);
+        let is_strided = pattern.is_strided();
+        drop(pattern);
+
+        if is_strided && self.session.leases().has_ranges(file.ino) {
+            self.data.writer.send_pieces(file.ino);
+        }
     }
 
     /// Keeps a range lease short: it gives up its committed ranges once they are the majority.

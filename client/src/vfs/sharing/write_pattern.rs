@@ -42,6 +42,10 @@ impl WritePattern {
         self.before = std::mem::replace(&mut self.last, write);
     }
 
+    pub fn is_strided(&self) -> bool {
+        self.strided > 0
+    }
+
     /// The distance of the records, if a write begins the next one.
     fn period_to(&self, write: &Range<u64>) -> Option<u64> {
         let period = self.last.start.checked_sub(self.before.start)?;

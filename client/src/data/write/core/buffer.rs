@@ -6,7 +6,7 @@ use crate::data::write::attrs::{AttrSet, PendingAttrs};
 use crate::data::write::extents::payload::{Payload, Preceding};
 use crate::data::write::inode::{Committing, Inode, Record};
 use dfs_proto::error::ErrorCode;
-use dfs_proto::limits::FILE_SIZE_MAX;
+use dfs_proto::limits::{FILE_SIZE_MAX, RECORD_MAX};
 use dfs_proto::v1::{Cred, Timestamp};
 use dfs_proto::{FsError, FsResult, InodeNo};
 use std::time::Duration;
@@ -90,6 +90,16 @@ impl Core {
         if is_filling_up && has_enough_new_data {
             self.write_back_all(false, now);
         } else if has_queued_runs {
+            self.enqueue(ino);
+            self.dispatch(now);
+        }
+    }
+
+    /// Sends an inode's unsent pieces, if together they would fill a record. It requests no commit.
+    pub fn send_pieces(&mut self, ino: InodeNo, now: Duration) {
+        let Some(inode) = self.inodes.get_mut(&ino) else { return };
+        if inode.extents.unsent() >= RECORD_MAX as u64 {
+            inode.cut_all();
             self.enqueue(ino);
             self.dispatch(now);
         }

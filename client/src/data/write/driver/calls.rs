@@ -27,6 +27,10 @@ impl Writer {
         self.with(Core::start_batch);
     }
 
+    pub(crate) fn send_pieces(&self, ino: InodeNo) {
+        self.with(|core, now| core.send_pieces(ino, now));
+    }
+
     pub(crate) fn batch_if_cheap(&self, ino: InodeNo) -> bool {
         self.with(|core, now| core.batch_if_cheap(ino, now))
     }

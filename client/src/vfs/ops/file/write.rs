@@ -38,7 +38,7 @@ impl Client {
         let transfer = inner.transfer(file.ino, file.uid);
         let written = leases
             .writing_at(file.ino, offset, data.len(), || inner.data.try_write(file.ino, offset, data))??;
-        file.state.write_pattern.lock().wrote(offset..offset + data.len() as u64);
+        inner.follow_pattern(file, offset..offset + data.len() as u64);
         Some(written.map(|()| transfer.wrote(data.len())))
     }
 
@@ -190,7 +190,7 @@ impl ClientState {
             self.mark_written(file, privileges, loses);
         };
         self.write_under(file.ino, offset, data, Under::WriteLease(self.session.leases()), mark).await?;
-        file.state.write_pattern.lock().wrote(offset..offset + data.len() as u64);
+        self.follow_pattern(file, offset..offset + data.len() as u64);
         self.settle_write(file, loses).await
     }
 
