@@ -10,6 +10,8 @@ use dfs_proto::limits::FORWARD_PROGRESS_MS;
 use dfs_proto::token::{ClusterKey, Rights};
 use dfs_proto::{ChunkId, SessionId, v1};
 use std::time::{Duration, Instant};
+use tokio::io::AsyncReadExt;
+use tokio::net::{TcpListener, TcpStream};
 
 #[tokio::test]
 async fn a_request_for_another_daemon_is_refused_and_stores_nothing() {
@@ -181,7 +183,7 @@ async fn a_replica_that_hangs_is_given_up_in_time() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let [first, second] = start_all(dir.path()).await;
     // It takes connections and says nothing.
-    let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("bound");
+    let silent = TcpListener::bind("127.0.0.1:0").await.expect("bound");
     let address = silent.local_addr().expect("an address").to_string();
 
     let mut client = Client::connect(&first).await;
@@ -198,6 +200,35 @@ async fn a_replica_that_hangs_is_given_up_in_time() {
     }
 
     assert_eq!(second.store().report()[0].length, 20, "the others went on");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_behind_a_starved_connection_is_not_given_up() {
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let [first, second] = start_all(dir.path()).await;
+    let proxy = TcpListener::bind("127.0.0.1:0").await.expect("bound");
+    let mut request = append(1, 0, payload(0, 10_000), &[]);
+    request.forward.push(proxy.local_addr().expect("an address").to_string());
+
+    let starve = async {
+        let (mut near, _) = proxy.accept().await?;
+        let mut far = TcpStream::connect(second.address()).await?;
+        let (mut requests, mut to_first) = near.split();
+        let (mut replies, mut to_second) = far.split();
+        let send = async {
+            tokio::io::copy(&mut (&mut requests).take(1000), &mut to_second).await?;
+            tokio::time::sleep(Duration::from_millis(FORWARD_PROGRESS_MS * 2)).await;
+            tokio::io::copy(&mut requests, &mut to_second).await
+        };
+        tokio::try_join!(send, tokio::io::copy(&mut replies, &mut to_first))
+    };
+
+    let mut client = Client::connect(&first).await;
+    tokio::select! {
+        biased;
+        reply = client.append(request) => assert_eq!((reply.failure, reply.length), (None, 10_000)),
+        ended = starve => panic!("the connection ended: {ended:?}"),
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -8,8 +8,8 @@
 //! ```
 //!
 //! Every forwarded request completes in bounded time: the other daemon responds, or the stream is abandoned.
-//! While answers are slow, streams get twice the time, because TCP can starve a flow on a full link. The
-//! client's chunk then usually waits for a sync, which doubles its time-out too.
+//! TCP can starve a flow on a full link. So the other daemon's keep-alives extend the time, and it doubles while
+//! answers are slow on any stream, because they can be starved too.
 
 use dfs_env::{Env, runtime};
 use dfs_proto::error::ErrorCode;
@@ -170,9 +170,15 @@ impl Link {
         let mut sending = std::pin::pin!(streams.requests.send(waiting.add(first)).fuse());
         let idle = Duration::from_millis(FORWARD_IDLE_MS);
         let mut progress = Instant::now();
+        let keep_alives = streams.requests.keep_alives();
+        let patience = |progress: Instant| {
+            let kept_alive = keep_alives.borrow().saturating_duration_since(progress);
+            let longest = Duration::from_millis(FORWARD_PROGRESS_MS) * chunk_stream::BUSY_FACTOR;
+            longest.min(kept_alive + self.congestion.patience())
+        };
 
         let error = loop {
-            let bound = self.congestion.patience();
+            let bound = patience(progress);
             let deadline = progress + if waiting.is_empty() { idle } else { bound };
             tokio::select! {
                 sent = &mut sending => if let Err(error) = sent {
@@ -199,7 +205,9 @@ impl Link {
                     if waiting.is_empty() {
                         return None;
                     }
-                    break self.error(format_args!("no progress within {bound:?}"));
+                    if patience(progress) <= bound {
+                        break self.error(format_args!("no progress within {bound:.1?}"));
+                    }
                 }
             }
         };

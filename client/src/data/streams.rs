@@ -60,6 +60,7 @@ struct AppendStream {
 /// An event on an append stream.
 pub(crate) enum AppendEvent {
     Reply(AppendReply),
+    KeepAlive,
     /// A stream has ended, and its outstanding requests will get no reply. The link must be dropped.
     Down(FsError),
 }
@@ -124,10 +125,19 @@ async fn run_appends(
         Ok(())
     };
 
+    let mut keep_alives = sender.keep_alives();
+    let report_keep_alives = async {
+        while keep_alives.changed().await.is_ok() {
+            each(AppendEvent::KeepAlive);
+        }
+        Ok(())
+    };
+
     tokio::select! {
         biased;
         ended = receive => ended,
         ended = send => ended,
+        ended = report_keep_alives => ended,
     }
 }
 

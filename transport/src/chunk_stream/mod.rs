@@ -27,11 +27,18 @@ const REFUSAL: u8 = b'!';
 /// The most bytes of a reason that are read.
 const REASON_MAX: u64 = 1024;
 
+/// The factor by which an append's time-out grows while its daemon shows that it is alive.
+pub const BUSY_FACTOR: u32 = 4;
+
 /// The messages that arrive on a stream.
 pub type Incoming<T> = BoxStream<'static, Result<T, Status>>;
 
 /// A message of a chunk stream.
 pub trait Message: prost::Message + Default + 'static {
+    /// Whether its sender soon takes silence for a failure. On a full link, TCP can starve one flow for
+    /// seconds, so only keep-alives tell that from a dead receiver.
+    const NEEDS_QUICK_KEEP_ALIVES: bool = false;
+
     /// The field that travels behind the encoded message.
     fn payload(&mut self) -> Option<&mut Bytes> {
         None
@@ -54,6 +61,8 @@ impl Message for ReadReply {
 }
 
 impl Message for AppendRequest {
+    const NEEDS_QUICK_KEEP_ALIVES: bool = true;
+
     fn payload(&mut self) -> Option<&mut Bytes> {
         Some(&mut self.payload)
     }

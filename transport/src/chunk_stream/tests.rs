@@ -73,3 +73,18 @@ async fn bad_input_and_a_dead_peer_end_the_stream() {
         );
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_receiver_of_a_starved_append_sends_quick_keep_alives_for_a_while() {
+    let (near, mut far) = duplex(1024);
+    let (_sender, mut requests) = frames::split::<AppendRequest>(Box::new(near));
+    far.write_all(&FRAME[..9]).await.expect("write");
+
+    let mut keep_alives_in = async |millis| {
+        assert!(timeout(Duration::from_millis(millis), requests.next()).await.is_err());
+        far.read(&mut [0; 1024]).now_or_never().map_or(0, |read| read.expect("read") / 8)
+    };
+    assert_eq!(keep_alives_in(1100).await, 2);
+    assert_eq!(keep_alives_in(7000).await, 14);
+    assert_eq!(keep_alives_in(2000).await, 0);
+}

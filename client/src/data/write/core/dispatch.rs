@@ -15,11 +15,10 @@ use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::ALLOC_CHUNKS_MAX;
 use dfs_proto::v1::{self, ChunkAccess};
 use dfs_proto::{ChunkId, FsError, FsResult, InodeNo, NodeId, PROTOCOL_VERSION, SessionId};
+use dfs_transport::chunk_stream::BUSY_FACTOR;
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
-/// The factor by which a chunk's time-out grows while its first replica replies for other chunks.
-const BUSY_FACTOR: u32 = 4;
 /// How long fan-out stays disabled after a failure during a fan-out.
 const FAN_OUT_BACKOFF: Duration = Duration::from_secs(60);
 /// Dispatch stops until the next event after this many inodes in a row find no chunk to send to.
@@ -82,7 +81,8 @@ impl Core {
         let (Some(inode), Some(chunk)) = (self.inodes.get_mut(&ino), self.chunks.get_mut(&id)) else {
             return false;
         };
-        let paced = if next.is_backlog(now) { chunk.pace.record_limit() } else { u64::MAX };
+        let is_paced = next.is_backlog(now) || chunk.pace.rate.is_some();
+        let paced = if is_paced { chunk.pace.record_limit() } else { u64::MAX };
         let Some(run) = inode.take_queued(chunk.record_limit().min(paced)) else { return false };
 
         let record = Record {
@@ -308,8 +308,8 @@ impl Core {
     /// Handles an append reply from the daemon at this address.
     pub fn append_replied(&mut self, from: &str, reply: v1::AppendReply, now: Duration) {
         let id = ChunkId(reply.chunk);
-        let Some(chunk) = self.chunks.get_mut(&id) else { return };
         if let Some(failure) = reply.failure {
+            let Some(chunk) = self.chunks.get(&id) else { return };
             let error = FsError::from(failure);
             // A rejected epoch or token is not a daemon's fault.
             let suspects: Vec<NodeId> = match error.code {
@@ -332,11 +332,8 @@ impl Core {
             return;
         }
 
-        match self.last_ack_at.get_mut(from) {
-            Some(last_ack) => *last_ack = now,
-            None => drop(self.last_ack_at.insert(from.to_owned(), now)),
-        }
-
+        self.heard_from(from, now);
+        let Some(chunk) = self.chunks.get_mut(&id) else { return };
         let Some(held) = chunk.answered(from, &reply) else { return };
         let before = chunk.synced;
         // Ignore any length beyond what was sent.
@@ -373,6 +370,14 @@ impl Core {
 
         self.seal_if_settled(id);
         self.dispatch(now);
+    }
+
+    /// Records a reply or a keep-alive from the daemon at this address.
+    pub fn heard_from(&mut self, address: &str, now: Duration) {
+        match self.heard_at.get_mut(address) {
+            Some(heard_at) => *heard_at = now,
+            None => drop(self.heard_at.insert(address.to_owned(), now)),
+        }
     }
 
     /// Handles a broken stream to a replica: its outstanding replies will never arrive.
@@ -479,7 +484,7 @@ impl Core {
         }
     }
 
-    /// Abandons stalled chunks. A daemon that replies for other chunks is alive but busy, and reports stalls
+    /// Abandons stalled chunks. A daemon that sends replies or keep-alives is busy, and reports stalls
     /// itself. It gets a longer, but still bounded, time-out. So does any daemon while other chunks make slow
     /// progress: TCP can starve one flow on a full link for seconds.
     pub(super) fn check_chunks(&mut self, now: Duration) {
@@ -489,9 +494,9 @@ impl Core {
             let failures = pool.map_or(0, |pool| pool.failures);
             let patience = chunk.patience(self.settings.append_progress, failures);
             let owing = chunk.owing();
-            let last_ack = owing.iter().map(|replica| self.last_ack_at.get(&replica.address).copied());
-            let last_ack = last_ack.min().flatten().unwrap_or_default();
-            let silence = now.saturating_sub(chunk.progress_at.max(last_ack));
+            let heard_at = owing.iter().map(|replica| self.heard_at.get(&replica.address).copied());
+            let heard_at = heard_at.min().flatten().unwrap_or_default();
+            let silence = now.saturating_sub(chunk.progress_at.max(heard_at));
             let is_starved = || pool.is_some_and(|pool| pool.is_congested(&self.chunks, now));
             if (silence > patience && !is_starved())
                 || now.saturating_sub(chunk.progress_at) > patience * BUSY_FACTOR

@@ -75,8 +75,8 @@ pub struct Core {
     confirmations: Confirmations,
     /// Chunks that need a sync that has not been requested yet.
     pub(super) sync_wanted: BTreeSet<ChunkId>,
-    /// When a daemon, by its address, last acknowledged anything.
-    pub(super) last_ack_at: HashMap<String, Duration>,
+    /// When a daemon, by its address, last sent a reply or a keep-alive.
+    pub(super) heard_at: HashMap<String, Duration>,
     /// No fan-out starts before this time.
     pub(super) fan_out_from: Duration,
     /// Whether any chunk so far was encrypted.
@@ -117,7 +117,7 @@ impl Core {
             prepared_commit_count: 0,
             confirmations: Confirmations::default(),
             sync_wanted: BTreeSet::new(),
-            last_ack_at: HashMap::new(),
+            heard_at: HashMap::new(),
             fan_out_from: Duration::ZERO,
             encrypts: false,
             unacked: 0,

@@ -105,6 +105,7 @@ impl Writer {
             let Some(writer) = this.upgrade() else { return };
             match event {
                 AppendEvent::Reply(reply) => writer.with(|core, now| core.append_replied(&at, reply, now)),
+                AppendEvent::KeepAlive => writer.with(|core, now| core.heard_from(&at, now)),
                 AppendEvent::Down(error) => writer.link_down(&at, number, &error),
             }
         })

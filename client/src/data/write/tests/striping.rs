@@ -1,7 +1,7 @@
 //! How many chunks a stream uses.
 
 use super::world::World;
-use dfs_proto::InodeNo;
+use dfs_proto::{ChunkId, InodeNo};
 
 const MIB: usize = 1 << 20;
 
@@ -111,4 +111,37 @@ fn fenced_stripes_are_not_tried_one_by_one() {
         world.deliver_commit(0);
     }
     assert!(world.committed.contains_key(&InodeNo(2)));
+}
+
+#[test]
+fn keep_alives_extend_a_chunks_time_out_up_to_a_limit() {
+    let mut world = cluster(3);
+    world.write(1, 0, MIB);
+    world.deliver_alloc();
+    let chunk = ChunkId(world.appends[0].chunk);
+    let address = world.appends[0].to[0].clone();
+    let patience = world.core.chunks[&chunk].patience(world.core.settings.append_progress, 0);
+    let began = world.now;
+
+    while world.core.chunks.contains_key(&chunk) {
+        assert!(world.now - began < 20 * patience, "the chunk is never abandoned");
+        world.core.heard_from(&address, world.now);
+        world.tick(500);
+    }
+    assert!(world.now - began > 3 * patience, "abandoned after {:?}", world.now - began);
+}
+
+#[test]
+fn pieces_are_sent_on_request_once_they_would_fill_a_record() {
+    let mut world = cluster(3);
+    for number in 0..16 {
+        assert_eq!(world.core.inodes.values().map(|inode| inode.queued_bytes).sum::<u64>(), 0);
+        world.write(1, number << 18, MIB / 16);
+        world.core.send_pieces(InodeNo(1), world.now);
+        world.act();
+    }
+
+    world.deliver_alloc();
+    assert_eq!(world.appends.iter().map(|request| request.payload.len()).sum::<usize>(), MIB);
+    finish(world);
 }
