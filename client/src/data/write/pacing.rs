@@ -1,4 +1,4 @@
-//! Pacing: limits a chunk's unsynced data to what its replicas store in about half a second. No I/O.
+//! Pacing: limits a chunk's unsynced data to what its replicas store in about a second. No I/O.
 //!
 //! A daemon acknowledges from its page cache, so only syncs show how fast its disk is. A file's records are
 //! committed in order, so a backlog on one slow disk or link would hold up all others.
@@ -8,6 +8,9 @@ use std::time::Duration;
 
 /// The time that data may wait in queues, beyond the shortest sync.
 const QUEUE_TIME: Duration = Duration::from_millis(500);
+/// The least time that a sync may take. With less in flight, a chunk whose one link stalls for a moment leaves
+/// its other two idle.
+const SYNC_TIME_MIN: Duration = Duration::from_millis(900);
 const BUDGET_MIN: u64 = 2 * MEASURED_MIN;
 const BUDGET_MAX: u64 = 256 << 20;
 /// The budget of a client's first chunks.
@@ -24,8 +27,10 @@ const RECORDS_PER_BUDGET: u64 = 8;
 const RECORD_MIN: u64 = 128 << 10;
 /// A sync of fewer bytes shows only latency.
 const MEASURED_MIN: u64 = 256 << 10;
-/// For how long a slow sync counts against a chunk.
-const REMEMBERED: Duration = Duration::from_secs(10);
+/// A slow sync counts against a chunk for this many times its duration, up to a limit. On full links most are
+/// chance, and a chunk that rests leaves its replicas' links idle.
+const REMEMBERED_FACTOR: u32 = 2;
+const REMEMBERED_MAX: Duration = Duration::from_secs(10);
 
 /// A sync that is being timed.
 #[derive(Clone, Copy, Debug)]
@@ -68,7 +73,7 @@ impl Pace {
         bytes >= self.budget / SYNCS_PER_BUDGET
     }
 
-    /// The longest record of a backlog.
+    /// The longest record of a backlog, or once the rate is known.
     #[must_use]
     pub fn record_limit(&self) -> u64 {
         1 << (self.budget / RECORDS_PER_BUDGET).max(RECORD_MIN).ilog2()
@@ -89,7 +94,7 @@ impl Pace {
         }
 
         // Where every sync is slow whatever its size, a smaller budget would only lower the rate.
-        let allowed = self.shortest_sync + QUEUE_TIME;
+        let allowed = SYNC_TIME_MIN.max(self.shortest_sync + QUEUE_TIME);
         let bytes_in = |time: Duration| {
             u64::try_from(u128::from(probe.bytes) * time.as_micros() / took.as_micros()).unwrap_or(u64::MAX)
         };
@@ -100,7 +105,8 @@ impl Pace {
         };
 
         self.rate = Some(bytes_in(Duration::from_secs(1)));
-        self.is_slow_until = if took > QUEUE_TIME { now + REMEMBERED } else { Duration::ZERO };
+        let remembered = REMEMBERED_MAX.min(took * REMEMBERED_FACTOR);
+        self.is_slow_until = if took > QUEUE_TIME { now + remembered } else { Duration::ZERO };
         true
     }
 
@@ -141,7 +147,7 @@ mod tests {
     #[test]
     fn the_budget_follows_the_rate() {
         assert!((2 * MIB..5 * MIB).contains(&settled(1, 4).budget));
-        assert!((40 * MIB..60 * MIB).contains(&settled(10, 100).budget));
+        assert!((80 * MIB..100 * MIB).contains(&settled(10, 100).budget));
         assert_eq!(settled(1, 2000).budget, BUDGET_MAX);
     }
 
@@ -165,6 +171,6 @@ mod tests {
         pace.sync_began(MIB, MIB, Duration::ZERO);
         pace.synced(MIB, now);
         assert!(pace.is_slower_than(MIB, now) && !pace.is_slower_than(MIB / 4, now));
-        assert!(!pace.is_slower_than(MIB, now + REMEMBERED));
+        assert!(!pace.is_slower_than(MIB, now + Duration::from_secs(4)));
     }
 }
