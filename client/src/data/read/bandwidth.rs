@@ -13,6 +13,11 @@ const FIRST: u64 = 4 << 20;
 const SLOWEST: u64 = 256 << 10;
 /// Fewer bytes mostly measure latency, and give only a lower bound on bandwidth.
 const LONG: u64 = 256 << 10;
+/// Readahead in flight may take as long as this many blocks from the fastest daemon, within these bounds.
+/// More would only queue on a full link, where it delays what a program waits for.
+const BLOCK_TIMES: u32 = 4;
+const FLIGHT_MIN: Duration = Duration::from_millis(500);
+const FLIGHT_MAX: Duration = Duration::from_secs(1);
 /// The longest time allowed for a slow link.
 const PATIENCE_MAX: Duration = Duration::from_secs(20);
 
@@ -24,6 +29,8 @@ struct Estimate {
     received: u64,
     /// Bytes per second. None: not measured yet.
     rate: Option<u64>,
+    /// The shortest time that a block has taken.
+    block_time: Option<Duration>,
 }
 
 /// The estimated bandwidth of this client's link, and the bytes in flight on it.
@@ -56,10 +63,16 @@ impl Bandwidth {
     }
 
     /// The time allowed for this many more bytes: twice the estimate, because other requests start meanwhile.
+    /// Those in flight count double, because TCP shares a full link unevenly.
     pub(crate) fn patience(&self, bytes: usize) -> Duration {
         let inner = self.lock();
-        let all = inner.in_flight + bytes as u64;
+        let all = 2 * inner.in_flight + bytes as u64;
         Duration::from_millis(2 * 1000 * all / inner.rate.unwrap_or(FIRST)).min(PATIENCE_MAX)
+    }
+
+    /// The bytes of all responses so far.
+    pub(crate) fn received(&self) -> u64 {
+        self.lock().received
     }
 
     /// The bytes that the link carries in a second.
@@ -67,10 +80,13 @@ impl Bandwidth {
         self.lock().rate.unwrap_or(FIRST)
     }
 
-    /// The readahead limit: one second of bandwidth plus one block, minus the bytes in flight.
+    /// The readahead limit: what the link carries in the time of flight plus one block, minus the bytes in flight.
     pub(crate) fn ahead(&self) -> u64 {
         let inner = self.lock();
-        inner.rate.map_or(u64::MAX, |rate| (rate + BLOCK).saturating_sub(inner.in_flight))
+        let Some(rate) = inner.rate else { return u64::MAX };
+        let flight =
+            inner.block_time.map_or(FLIGHT_MAX, |time| (time * BLOCK_TIMES).clamp(FLIGHT_MIN, FLIGHT_MAX));
+        ((rate as f64 * flight.as_secs_f64()) as u64 + BLOCK).saturating_sub(inner.in_flight)
     }
 }
 
@@ -79,6 +95,10 @@ impl UnderWay<'_> {
     pub(crate) fn record_reply(&self, bytes: usize, took: Duration) {
         let mut inner = self.bandwidth.lock();
         inner.received += bytes as u64;
+        if bytes as u64 >= LONG {
+            let block_time = took.mul_f64(BLOCK as f64 / bytes as f64);
+            inner.block_time = Some(inner.block_time.map_or(block_time, |before| before.min(block_time)));
+        }
 
         // Everything that has arrived meanwhile shared the link with this response.
         let carried = inner.received - self.received_before;
@@ -116,10 +136,21 @@ mod tests {
         first.record_reply(1 << 20, SECOND);
         second.record_reply(1 << 20, 2 * SECOND);
         assert_eq!(bandwidth.ahead(), 0, "two blocks are under way, and one comes in a second");
-        assert_eq!(bandwidth.patience(1 << 20), 6 * SECOND);
+        assert_eq!(bandwidth.patience(1 << 20), 10 * SECOND);
         drop((first, second));
         assert_eq!(bandwidth.ahead(), 2 * BLOCK);
         assert_eq!(bandwidth.patience(1 << 20), 2 * SECOND);
+    }
+
+    #[test]
+    fn slow_disks_get_more_time_of_flight_than_a_quick_link() {
+        let blocks_ahead = |block_time| {
+            let bandwidth = Bandwidth::default();
+            bandwidth.begin_request(BLOCK).record_reply(1 << 20, block_time);
+            bandwidth.lock().rate = Some(100 * BLOCK);
+            bandwidth.ahead() / BLOCK
+        };
+        assert_eq!([SECOND / 100, SECOND / 5, SECOND / 2].map(blocks_ahead), [51, 81, 101]);
     }
 
     #[test]
@@ -137,10 +168,10 @@ mod tests {
         bandwidth.begin_request(BLOCK).record_reply(1 << 20, 10 * SECOND);
         assert!(bandwidth.patience(1 << 20) < SECOND / 10);
         bandwidth.begin_request(BLOCK).record_reply(1 << 20, SECOND / 100);
-        assert_eq!(bandwidth.ahead(), 101 * BLOCK);
+        assert_eq!(bandwidth.ahead(), 51 * BLOCK);
         // A distant daemon does not lower the estimate either.
         bandwidth.begin_request(4096).record_reply(4096, SECOND);
-        assert_eq!(bandwidth.ahead(), 101 * BLOCK);
+        assert_eq!(bandwidth.ahead(), 51 * BLOCK);
     }
 
     #[test]
@@ -171,7 +202,7 @@ mod tests {
         let _others = bandwidth.begin_request(4 * BLOCK);
         for _ in 0..2 {
             bandwidth.begin_request(SHORT as u64).record_reply(SHORT, SECOND / 1000);
-            assert!(bandwidth.patience(SHORT) < SECOND / 4, "{:?}", bandwidth.patience(SHORT));
+            assert!(bandwidth.patience(SHORT) < SECOND / 2, "{:?}", bandwidth.patience(SHORT));
             for _ in 0..10 {
                 bandwidth.missed();
             }

@@ -285,6 +285,7 @@ impl Fetcher {
         let mut waiting = order.into_iter();
         let mut in_flight = FuturesUnordered::new();
         let mut hedge_after = Duration::ZERO;
+        let mut asked_at = Instant::now();
         let mut worst: Option<FsError> = None;
         loop {
             if in_flight.is_empty() || hedge_after.is_zero() {
@@ -292,6 +293,7 @@ impl Fetcher {
                     Some(peer) => {
                         hedge_after =
                             peer.hedge_after().max(self.peers.bandwidth.patience(len)).max(hedge_min);
+                        asked_at = Instant::now();
                         in_flight.push(ask(peer));
                     }
                     None if in_flight.is_empty() => break,
@@ -299,6 +301,7 @@ impl Fetcher {
                 }
             }
 
+            let received = self.peers.bandwidth.received();
             match tokio::time::timeout(hedge_after, in_flight.next()).await {
                 Ok(Some((Ok(run), ..))) => return Ok(run),
                 Ok(Some((Err(error), peer, Some(repeat_at)))) if error.code == ErrorCode::ErrorBusy => {
@@ -322,8 +325,14 @@ impl Fetcher {
                 }
                 Ok(None) => {}
                 Err(_) => {
-                    preferred.iter().for_each(|peer| self.peers.penalize(peer));
-                    hedge_after = Duration::ZERO;
+                    // Later reads may have filled the link since this one was sent.
+                    let is_link_busy = self.peers.bandwidth.received() > received;
+                    let patience =
+                        if is_link_busy { self.peers.bandwidth.patience(0) } else { Duration::ZERO };
+                    hedge_after = patience.saturating_sub(asked_at.elapsed());
+                    if hedge_after.is_zero() {
+                        preferred.iter().for_each(|peer| self.peers.penalize(peer));
+                    }
                 }
             }
         }

@@ -30,7 +30,7 @@ mod wide_area;
 pub use readahead::ReadState;
 pub use short_circuit::ShortCircuitReads;
 
-use super::{DataConfig, replacement};
+use super::DataConfig;
 use crate::leases::Leases;
 use crate::master::Master;
 use ahead::strides::Records;
@@ -395,7 +395,7 @@ impl Reader {
             plan.fetch = range.clone();
         }
 
-        let exceeds_cache = attr.size / replacement::REACH > self.blocks.size().reach;
+        let exceeds_cache = self.exceeds_cache(attr.size);
         if exceeds_cache {
             self.drop_behind(ino, &plan.ahead);
         }
@@ -416,12 +416,15 @@ impl Reader {
             let mut read = pin!(self.read_once(ino, range.clone(), version, pattern, &plan));
             match futures::poll!(&mut read) {
                 Poll::Ready(result) => result,
-                Poll::Pending => {
-                    if plan.sequential {
-                        state.waits();
+                Poll::Pending if plan.sequential => {
+                    state.waits();
+                    tokio::select! {
+                        biased;
+                        result = read => result,
+                        never = self.keep_reading_ahead(ino, state, attr, &range) => match never {},
                     }
-                    read.await
                 }
+                Poll::Pending => read.await,
             }
         };
 

@@ -138,6 +138,13 @@ impl ReadState {
         streams.widening = streams.widening.saturating_add((WINDOW + streams.widening) / WIDENING);
     }
 
+    /// What else to fetch ahead of a stream's last read, while that waits.
+    pub fn more_ahead(&self, read: &Range<u64>, size: u64, fetchable: u64) -> Range<u64> {
+        let mut streams = self.0.lock();
+        let stream = streams.all.iter_mut().find(|stream| stream.next == read.end);
+        stream.map_or(0..0, |stream| stream.fill_window(read, size, fetchable))
+    }
+
     /// Records a read in a file of `size` bytes.
     pub fn plan(&self, read: Range<u64>, size: u64, limits: Limits, whole_files: &WholeFiles) -> Plan {
         let mut streams = self.0.lock();
@@ -252,7 +259,11 @@ impl Stream {
         if has_begun && read.end / STRIDE > self.reached / STRIDE {
             self.window = (self.window * 2).max(BLOCK).min(self.allowance()).min(most);
         }
-        if self.window < BLOCK || most < BLOCK {
+        if most < BLOCK { 0..0 } else { self.fill_window(read, size, fetchable) }
+    }
+
+    fn fill_window(&mut self, read: &Range<u64>, size: u64, fetchable: u64) -> Range<u64> {
+        if self.window < BLOCK {
             return 0..0;
         }
 
@@ -278,6 +289,19 @@ mod tests {
     const MIB: u64 = 1 << 20;
     const LIMITS: Limits =
         Limits { stream: 16 * MIB, waiting_stream: 16 * MIB, file: 64 * MIB, fetchable: u64::MAX };
+
+    #[test]
+    fn a_waiting_read_gets_the_readahead_that_the_link_had_no_room_for() {
+        let state = ReadState::default();
+        let read = 0..MIB;
+        state.expect(0..100 * MIB);
+        let plan =
+            state.plan(read.clone(), 100 * MIB, Limits { fetchable: 0, ..LIMITS }, &WholeFiles::default());
+        assert!(plan.ahead.is_empty());
+
+        assert_eq!(state.more_ahead(&read, 100 * MIB, MIB), MIB..2 * MIB);
+        assert!(state.more_ahead(&read, 100 * MIB, u64::MAX).is_empty(), "the window is full");
+    }
 
     /// An open file with a cache that keeps everything.
     struct File<'w> {

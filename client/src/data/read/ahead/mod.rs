@@ -2,10 +2,13 @@
 
 pub mod strides;
 
-use super::readahead::{BLOCK, Limits, Plan, WINDOW};
+use super::readahead::{BLOCK, Limits, Plan, ReadState, WINDOW};
 use super::{Reader, parts};
 use crate::ClientConfig;
+use crate::data::replacement;
+use dfs_proto::v1::Attr;
 use dfs_proto::{ChunkId, InodeNo};
+use std::convert::Infallible;
 use std::ops::Range;
 use std::time::Duration;
 use strides::Records;
@@ -20,8 +23,15 @@ const KEPT_BEHIND: u64 = 4 * BLOCK;
 const WINDOW_SECONDS: u64 = 2;
 /// How long a read waits for slices that only its readahead needs.
 const EXTENSION_WAIT: Duration = Duration::from_millis(250);
+/// How often readahead is continued while a read waits.
+const REFILL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Reader {
+    /// Whether a file of this size would only displace other data from the cache.
+    pub(super) fn exceeds_cache(&self, size: u64) -> bool {
+        size / replacement::REACH > self.blocks.size().reach
+    }
+
     /// The readahead limit for one open file. That data must still be in the cache when it is read.
     fn ahead_memory(&self) -> u64 {
         if self.blocks.keeps(BLOCK) { self.blocks.size().capacity / 4 } else { 0 }
@@ -51,6 +61,30 @@ impl Reader {
         limit.saturating_sub(self.single_flight.bytes_in_flight())
     }
 
+    /// Runs while a sequential read waits. Only reads start fetches otherwise, so one late block would leave
+    /// all links and disks idle.
+    pub(super) async fn keep_reading_ahead(
+        &self,
+        ino: InodeNo,
+        state: &ReadState,
+        attr: &Attr,
+        read: &Range<u64>,
+    ) -> Infallible {
+        loop {
+            tokio::time::sleep(REFILL_INTERVAL).await;
+            let ahead = state.more_ahead(read, attr.size, self.ahead_limits().fetchable);
+            if ahead.is_empty() {
+                continue;
+            }
+
+            if self.exceeds_cache(attr.size) {
+                self.drop_behind(ino, &ahead);
+            }
+            self.extend_layout(ino, read, &ahead, attr.version).await;
+            self.read_ahead(ino, &Plan { sequential: true, fetch: read.clone(), ahead, records: None });
+        }
+    }
+
     /// Caches the slices of a readahead range, if those of the read are cached. Readahead skips all others.
     pub(super) async fn extend_layout(
         &self,
@@ -67,8 +101,7 @@ impl Reader {
         }
     }
 
-    /// Evicts as much behind a sequential reader as it fetches ahead. A file that far exceeds the cache
-    /// would only displace other data.
+    /// Evicts as much behind a sequential reader as it fetches ahead.
     pub(super) fn drop_behind(&self, ino: InodeNo, ahead: &Range<u64>) {
         let distance = 2 * self.window_max().min(self.ahead_memory()) + KEPT_BEHIND;
         let [from, to] = [ahead.start, ahead.end].map(|at| at.saturating_sub(distance));
