@@ -196,6 +196,38 @@ async fn what_a_writer_buffers_is_flushed_before_others_look() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_stat_during_the_split_of_a_lease_recalls_no_ranges() {
+    let dir = tempfile::tempdir().unwrap();
+    let master = start(dir.path()).await;
+    let mut writer = serve(master.address(), leasing()).await;
+    let mut joiner = serve(master.address(), leasing()).await;
+    let mut observer = client(master.address()).await;
+    let ino = writer.create("f", true).await.ino;
+    assert_eq!(code(&writer.hold(take(ino, LeaseKind::LeaseWrite)).await), ErrorCode::ErrorOk);
+    let _opening = joiner.send(hold_op(open(ino, true))).await;
+    let recall = writer.recall().await;
+    assert!(recall.needed.is_some());
+
+    // A holder that is returning its lease reports nothing.
+    let looking = observer.send(query_op(query::Op::GetAttr(GetAttr { ino, generation: 0 }))).await;
+    writer.answer_callback(|_| None).await;
+    // Two round trips, so that the leader has handled that response.
+    writer.create("g", false).await;
+    writer.create("h", false).await;
+
+    let keep = LeaseKind::LeaseWrite.into();
+    let kept = LeaseReturn { ino, grant: recall.grant, keep, flushing: false, ranges: vec![(0..77).into()] };
+    writer.send_frame(ClientFrame { returned: vec![kept], ..ClientFrame::default() }).await;
+    for _round in 0..2 {
+        writer.answer_callback(|_| Some(Attr { ino, size: 77, ..Attr::default() })).await;
+    }
+
+    let Body::Entry(seen) = observer.answer(looking).await else { panic!("no attributes") };
+    assert_eq!(seen.attr.expect("attributes").size, 77);
+    master.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn after_a_restart_leases_are_asserted_and_only_who_may_hold_some_is_waited_for() {
     let dir = tempfile::tempdir().unwrap();
     // Long enough that nothing here ends because a session expired.

@@ -2,6 +2,7 @@
 
 use super::{Read, ReadOp, query_with_directory};
 use crate::namespace::link::SessionLink;
+use crate::namespace::recall_guard;
 use crate::state;
 use dfs_proto::InodeNo;
 use dfs_proto::posix::credentials::PRIVILEGED;
@@ -32,8 +33,9 @@ pub(super) async fn read_through_callback(link: &SessionLink, read: &Read, ino: 
         let callback = v1::Ask { ino: ino.get(), version: committed, ..v1::Ask::default() };
         let asked = link.namespace.tables().ask(link.session, callback)?;
         let v1::Told { attr, settled, .. } = tokio::time::timeout(ASK_WAIT, asked).await.ok()?.ok()?;
-        let is_split = || link.namespace.tables().leases.range_holders(ino).next().is_some();
-        if attr.is_none() && is_split() {
+        if attr.is_none() && link.namespace.tables().leases.is_being_shared(ino) {
+            // A recall would make each writer flush before the next may begin.
+            recall_guard::see_rights(link, ino).await.ok()?;
             continue;
         }
 

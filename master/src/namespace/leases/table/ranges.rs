@@ -163,6 +163,13 @@ impl LeaseTable {
         self.ranges.files.get(&ino).into_iter().flat_map(|file| file.held.keys().copied())
     }
 
+    /// Whether a file has range leases, or its writer has been asked to keep only some ranges.
+    #[must_use]
+    pub fn is_being_shared(&self, ino: InodeNo) -> bool {
+        let is_asked = |writer| self.needed_of(writer, ino).is_some();
+        self.range_holders(ino).next().is_some() || self.writer(ino).is_some_and(is_asked)
+    }
+
     /// The range for which a session's lease is being recalled. None: all of it is needed.
     #[must_use]
     pub fn needed_of(&self, session: SessionId, ino: InodeNo) -> Option<ByteRange> {
