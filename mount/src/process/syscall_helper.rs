@@ -74,7 +74,10 @@ impl PathResolver for Resolver {
 
             let handle_path = forced_stat::handle_path(&place, handle);
             let by_handle = assist(HelperTask::StatHandle, &self.namespace, &handle_path, timeout).await;
-            let is_refused = by_handle.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::TimedOut);
+            let has_reached_file = |error: &io::Error| {
+                matches!(error.kind(), io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock)
+            };
+            let is_refused = by_handle.as_ref().is_err_and(|error| !has_reached_file(error));
             match path.filter(|_| is_refused) {
                 Some(path) => assist(HelperTask::Stat, &self.namespace, &place.join(path), timeout).await,
                 None => by_handle,

@@ -252,7 +252,7 @@ def test_a_rotation_elsewhere_stalls_no_appender_and_no_follower(cluster, writte
 
 
 @pytest.mark.parametrize("call", ["truncate", "open"])
-def test_a_truncation_on_the_same_mount_shows_no_zeroes(reader, written, call):
+def test_a_truncation_on_the_same_mount_shows_no_zeroes(cluster, reader, written, call):
     path = reader / written.name
 
     def rotate():
@@ -273,7 +273,9 @@ def test_a_truncation_on_the_same_mount_shows_no_zeroes(reader, written, call):
                 os.posix_fadvise(log.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
                 assert os.pread(log.fileno(), 100, 0).count(0) == 0
 
+    logged = len(cluster.log(reader.name))
     repeat_beside(rotate, read)
+    assert "attributes timed out" not in cluster.log(reader.name)[logged:]
 
 
 def test_emptying_a_log_beside_its_appender_stores_no_zeroes(reader, written):

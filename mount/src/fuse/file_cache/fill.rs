@@ -20,6 +20,8 @@ use tokio::sync::RwLockReadGuard;
 
 /// How often a fill tries to get a read lease, and to lower the size, before it does without.
 const ATTEMPTS: usize = 4;
+/// The same beside truncations on this mount. Each waits for the helper, and so often overtakes the next attempt.
+const TRUNCATION_ATTEMPTS: usize = 64;
 /// How long a write lease that a fill had to wait for stays after the reply, so that the program gets to use
 /// the page. Only progress depends on it.
 const FIRST_USE: Duration = Duration::from_millis(2);
@@ -54,11 +56,12 @@ impl FileCache {
 
         for attempt in 0.. {
             let is_patient = attempt < ATTEMPTS;
+            let may_lower = || is_patient || (attempt < TRUNCATION_ATTEMPTS && self.is_being_truncated(open));
             let mut lease = match self.lease_for_fill(open, attempt).await {
                 Ok(lease) => lease,
                 Err(error) => return reply(Err(error)),
             };
-            self.prepare_size(open, range.end, is_patient).await;
+            self.prepare_size(open, range.end, may_lower()).await;
 
             // A first attempt delays no write while it waits for the data.
             let early_gate =
@@ -75,7 +78,7 @@ impl FileCache {
 
             let end = range.start + bytes.len() as u64;
             let is_short = end < range.end;
-            if is_short && is_patient && self.must_lower_for_fill(open, self.size_at_most(open, end)) {
+            if is_short && may_lower() && self.must_lower_for_fill(open, self.size_at_most(open, end)) {
                 continue;
             }
 
@@ -113,6 +116,10 @@ impl FileCache {
             }
             return;
         }
+    }
+
+    fn is_being_truncated(&self, open: &OpenInode) -> bool {
+        self.inodes.kernel_size(open.ino, |known| known.truncating_thread().is_some())
     }
 
     async fn lease_for_fill(&self, open: &OpenInode, attempt: usize) -> FsResult<FillLease> {

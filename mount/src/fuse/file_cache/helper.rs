@@ -143,6 +143,7 @@ impl FileCache {
         }
 
         *open.helper_answer.lock() = HelperAnswer::Awaited;
+        open.asking_helpers.lock().clear();
         let mut helper = pin!(self.run_helper(&attr).fuse());
         let has_witness = AtomicBool::new(false);
         let mut witness = pin!(self.run_witness(open, &attr, &has_witness).fuse());
@@ -236,9 +237,16 @@ impl FileCache {
 
     /// Whether a GETATTR must fail with EAGAIN, which ends a helper. The kernel stores nothing during a
     /// change of the size (`FUSE_I_SIZE_UNSTABLE`), so the two would wait for each other.
+    ///
+    /// A helper's first request passes. Only the witness can free a helper that waits for a page.
     pub fn must_stop_helper(&self, thread: u32, ino: InodeNo) -> bool {
-        self.is_helper(thread)
-            && self.open.get(ino).is_some_and(|open| Arc::strong_count(&open.waiting_resizes) > 1)
+        if !self.is_helper(thread) {
+            return false;
+        }
+        let Some(open) = self.open.get(ino) else { return false };
+
+        let is_repeated = !open.asking_helpers.lock().insert(thread);
+        is_repeated && Arc::strong_count(&open.waiting_resizes) > 1
     }
 
     /// Whether a notification must raise the kernel's size before a helper receives this one. Beside a direct

@@ -7,6 +7,7 @@ use dfs_client::OpenFlags;
 use dfs_client::internal::LeaseTerm;
 use dfs_proto::InodeNo;
 use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -54,6 +55,8 @@ pub struct OpenInode {
     /// discard the helper's replies.
     pub quiet: Arc<RwLock<()>>,
     pub(super) helper_answer: Mutex<HelperAnswer>,
+    /// The current helpers that have requested the attributes.
+    pub(super) asking_helpers: Mutex<BTreeSet<u32>>,
     pub(super) is_helper_exiting: AtomicBool,
     /// Cloned by requests that wait for the helper, while the kernel discards its replies because of them.
     pub(super) waiting_resizes: Arc<()>,
@@ -84,6 +87,7 @@ impl OpenInode {
             storing: tokio::sync::Mutex::default(),
             quiet: Arc::default(),
             helper_answer: Mutex::default(),
+            asking_helpers: Mutex::default(),
             is_helper_exiting: AtomicBool::new(false),
             waiting_resizes: Arc::default(),
             is_followed: AtomicBool::new(false),
