@@ -54,7 +54,7 @@ RULES: dict[str, list[str]] = {
     "master/*/history/*": ["history/trash", "history/versions", "history/undo"],
     "master/*/monitor/*": ["audit"],
     "master/*/namespace/*": ["cluster/two_mounts", "quotas"],
-    "master/raft/*": ["masters/power_cuts", "masters/wiped_master", "masters/checkpoint_transfer"],
+    "master/raft/*": ["masters/power_cuts", "masters/wiped_master", "masters/checkpoint_transfer", "machines/masters"],
     "master/state/*": ["compatibility/stored_data", "posix/pjdfstest"],
     "master/raft/src/storage/*": ["engines"],
     "master/*/time*/*": ["history/wrong_clock"],

@@ -265,6 +265,12 @@ pub struct ProbeRow {
     /// Asks for this master's address in the receiver's configuration; 0: none.
     #[prost(uint64, tag = "1")]
     pub about: u64,
+    /// Asks the receiver to connect to this master (`membership/reachability.rs`).
+    #[prost(bool, tag = "2")]
+    pub wants_call_back: bool,
+    /// The response repeats it.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub padding: Bytes,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -284,6 +290,14 @@ pub struct ProbedRow {
     /// Its disk has too little free space for mutations.
     #[prost(bool, tag = "5")]
     pub short: bool,
+    /// The call back has failed.
+    #[prost(bool, tag = "6")]
+    pub cannot_reach: bool,
+    #[prost(bytes = "bytes", tag = "7")]
+    pub padding: Bytes,
+    /// Its data directory has been removed. It is then `short` too.
+    #[prost(bool, tag = "8")]
+    pub is_directory_removed: bool,
 }
 
 /// The vote of the leader that hands over.

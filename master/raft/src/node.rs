@@ -584,7 +584,11 @@ fn spawn_fallible(
 async fn watch_disk_space(shared: Arc<ReplicaState>) {
     loop {
         let looking = Arc::clone(&shared);
-        match shared.env.blocking(move || Ok(looking.disk_reserve.look())).await {
+        let look = move || {
+            looking.disk_reserve.check_directory();
+            Ok(looking.disk_reserve.look())
+        };
+        match shared.env.blocking(look).await {
             Ok(SpaceLevel::None) => drop(shared.elections.bar(Bar::DiskFull)),
             Ok(SpaceLevel::Short | SpaceLevel::Plenty) => drop(shared.elections.lift(Bar::DiskFull)),
             Err(error) => tracing::warn!(%error, "cannot check the free space on the disk"),

@@ -15,7 +15,7 @@ use crate::commands::{self, Decoded};
 use crate::state::WriteSet;
 use crate::storage::checkpoint::{self, CheckpointData, Checkpoints, Kept};
 use crate::storage::cold_reads::ColdReads;
-use crate::storage::disk_reserve::DiskReserve;
+use crate::storage::disk_reserve::{DiskFault, DiskReserve};
 use crate::storage::identity::KnownLevel;
 use crate::storage::name_journal::NameJournal;
 use crate::storage::raft_meta::{self, AppliedRow, LogId, SnapshotMeta, StoredMembership};
@@ -26,6 +26,7 @@ use dfs_proto::FeatureLevel;
 use openraft::EntryPayload;
 use parking_lot::Mutex;
 use prost::Message;
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -51,8 +52,8 @@ pub struct ReplicaState {
     pub disk_reserve: Arc<DiskReserve>,
     /// Set by the leader: so many masters lack disk space that mutations are refused.
     pub crowded: AtomicBool,
-    /// Set by the leader: the voters that lack disk space. A leaf lock.
-    pub full_voters: Mutex<Vec<u64>>,
+    /// Set by the leader: the voters whose disks take no mutations. A leaf lock.
+    pub disk_faults: Mutex<BTreeMap<u64, DiskFault>>,
     /// The last log index at the time a caller last got "outcome unknown". That caller's entry may still be
     /// applied.
     pub owed: AtomicU64,
@@ -142,7 +143,7 @@ impl ReplicaState {
             leader_lease: LeaderLease::default(),
             disk_reserve,
             crowded: AtomicBool::new(false),
-            full_voters: Mutex::default(),
+            disk_faults: Mutex::default(),
             owed: AtomicU64::new(0),
             apply_time: Mutex::default(),
             cold_reads: Arc::default(),

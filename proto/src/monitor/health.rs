@@ -47,6 +47,12 @@ pub fn diagnose(overview: &OverviewReply) -> Vec<Problem> {
             "masters with a full disk",
             Concern::MasterDisk,
         ),
+        (
+            Health::Degraded,
+            overview.concerns().filter(|concern| *concern == Concern::MasterDirectory).count() as u64,
+            "masters whose data directory was removed",
+            Concern::MasterDirectory,
+        ),
     ];
 
     let mut found: Vec<_> =

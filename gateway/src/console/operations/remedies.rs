@@ -51,6 +51,10 @@ const fn remedy(concern: Concern) -> (&'static str, &'static str) {
             "troubleshooting#a-master-does-not-vote",
         ),
         Concern::MasterDisk => ("Free space on that master's disk.", "size#masters"),
+        Concern::MasterDirectory => (
+            "Take a backup now: that master loses its data when it stops.",
+            "recover#a-running-masters-directory-was-removed",
+        ),
         Concern::MasterGroup => (
             "Start a silent master, let a new one catch up, and keep their number odd.",
             "maintain#add-a-master",

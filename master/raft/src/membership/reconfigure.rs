@@ -11,7 +11,7 @@
 use super::relocation;
 use crate::codec::ProbedRow;
 use crate::node::Node;
-use crate::storage::disk_reserve::SpaceLevel;
+use crate::storage::disk_reserve::{DiskFault, SpaceLevel};
 use crate::storage::raft_meta::{LogId, Membership, StoredMembership};
 use crate::transport::network;
 use crate::{Member, RaftStatus};
@@ -372,13 +372,19 @@ impl Node {
         let voters = group.voters();
         let asked = group.nodes.iter().filter(|(id, _)| voters.contains(id) && **id != self.id);
         let answers = join_all(asked.clone().map(|(id, address)| self.probe(*id, address, 0))).await;
-        let full_others =
-            asked.zip(&answers).filter(|(_, answer)| answer.as_ref().is_ok_and(|row| row.short));
-        let full: Vec<u64> = full_others.map(|((id, _), _)| *id).chain(short.then_some(self.id)).collect();
+        let mut full = BTreeMap::new();
+        for ((id, _), answer) in asked.zip(&answers) {
+            if let Ok(ProbedRow { short: true, is_directory_removed, .. }) = answer {
+                full.insert(*id, DiskFault::of(*is_directory_removed));
+            }
+        }
+        if short {
+            full.insert(self.id, DiskFault::of(self.shared.disk_reserve.is_directory_removed()));
+        }
 
         let successor_has_space = answers.iter().flatten().any(|row| !row.short && !row.joining);
         let crowded = voters.len() - full.len() <= voters.len() / 2;
-        *self.shared.full_voters.lock() = full;
+        *self.shared.disk_faults.lock() = full;
 
         self.shared.crowded.store(crowded || (short && !successor_has_space), Ordering::Release);
         if short && successor_has_space && !crowded {
@@ -394,7 +400,9 @@ impl Node {
         }
         let node = Arc::clone(self);
         tokio::spawn(async move {
-            tracing::info!("this master's disk is full; transferring leadership to a master with free space");
+            tracing::info!(
+                "this master's disk takes no changes; transferring leadership to a master with free space"
+            );
             if let Err(reason) = node.hand_over(false).await {
                 tracing::warn!(
                     %reason,
@@ -417,18 +425,18 @@ impl Node {
         /// More than the log grows while clients learn of it and finish what they have acknowledged.
         const MARGIN: u64 = 64 << 20;
 
-        self.shared.disk_reserve.spare.load(Ordering::Relaxed) < MARGIN || !self.full_voters().is_empty()
+        self.shared.disk_reserve.spare.load(Ordering::Relaxed) < MARGIN || !self.disk_faults().is_empty()
     }
 
-    /// The voters that lacked disk space when this leader last asked.
-    pub fn full_voters(&self) -> Vec<u64> {
-        self.shared.full_voters.lock().clone()
+    /// The voters whose disks took no mutations when this leader last asked.
+    pub fn disk_faults(&self) -> BTreeMap<u64, DiskFault> {
+        self.shared.disk_faults.lock().clone()
     }
 
     /// Discards the cached result of probing the other masters' free space.
     pub fn invalidate_space_probe(&self) {
         self.shared.crowded.store(false, Ordering::Release);
-        self.shared.full_voters.lock().clear();
+        self.shared.disk_faults.lock().clear();
     }
 
     /// The masters that respond now, may vote, and have nearly caught up.

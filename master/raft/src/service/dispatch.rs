@@ -5,6 +5,7 @@ use super::backpressure::{self, Run};
 use super::checkpoint_receiver;
 use crate::codec::{self, AppendRow, Body, VoteRequestRow};
 use crate::membership::admission_after_disk_loss::{self, Accepted};
+use crate::membership::reachability;
 use crate::membership::{bootstrap, leadership_transfer, reconfigure, rollback};
 use crate::replica::ReplicaState;
 use crate::storage::disk_reserve::SpaceLevel;
@@ -70,6 +71,9 @@ pub async fn dispatch(
                 joining,
                 looks_at,
                 short: shared.disk_reserve.level() != SpaceLevel::Plenty,
+                cannot_reach: row.wants_call_back && reachability::call_back_fails(auth, shared, from).await,
+                padding: row.padding,
+                is_directory_removed: shared.disk_reserve.is_directory_removed(),
             }))
         }
         Some(Body::Expect(row)) => {

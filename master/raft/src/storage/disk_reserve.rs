@@ -19,6 +19,8 @@
 //!
 //! The disk may fill between a check and the write. So the log and the state store preallocate blocks beyond
 //! the ends of their files ([`DiskReserve::hold`]).
+//!
+//! A removed data directory counts as SHORT for good. Its open files still take writes, but end with the process.
 
 use dfs_env::Env;
 use parking_lot::Mutex;
@@ -44,6 +46,19 @@ pub enum SpaceLevel {
     None,
     Short,
     Plenty,
+}
+
+/// Why a master's level is not `Plenty`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DiskFault {
+    Full,
+    DirectoryRemoved,
+}
+
+impl DiskFault {
+    pub(crate) fn of(is_directory_removed: bool) -> Self {
+        if is_directory_removed { Self::DirectoryRemoved } else { Self::Full }
+    }
 }
 
 /// What to do with the ballast, and the resulting space level.
@@ -80,6 +95,9 @@ pub struct DiskReserve {
     owed: AtomicBool,
     /// Publishes every change of the level.
     changes: watch::Sender<SpaceLevel>,
+    /// The directory's lock file, which is never replaced.
+    lock_file: Option<fs::File>,
+    is_directory_removed: AtomicBool,
 }
 
 type Free = dyn Fn() -> io::Result<u64> + Send + Sync;
@@ -102,6 +120,8 @@ impl DiskReserve {
             level: AtomicU8::new(SpaceLevel::Plenty as u8),
             owed: AtomicBool::new(false),
             changes: watch::Sender::new(SpaceLevel::Plenty),
+            lock_file: None,
+            is_directory_removed: AtomicBool::new(false),
         }
     }
 
@@ -109,7 +129,8 @@ impl DiskReserve {
     pub fn open(env: &Env, dir: &Path, reserve: u64) -> Self {
         let disk = Arc::clone(&env.disk);
         let place = dir.to_owned();
-        Self::over(dir, reserve, Box::new(move || Ok(disk.space(&place)?.free_bytes)))
+        let free = Box::new(move || Ok(disk.space(&place)?.free_bytes));
+        Self { lock_file: fs::File::open(dir.join("LOCK")).ok(), ..Self::over(dir, reserve, free) }
     }
 
     /// Opens the reserve of a directory; `free` reports the free bytes of its disk.
@@ -143,11 +164,36 @@ impl DiskReserve {
 
     /// The space level at the last check.
     pub fn level(&self) -> SpaceLevel {
+        if self.is_directory_removed() {
+            return SpaceLevel::Short;
+        }
         match self.level.load(Ordering::Acquire) {
             0 => SpaceLevel::None,
             1 => SpaceLevel::Short,
             _ => SpaceLevel::Plenty,
         }
+    }
+
+    /// Checks whether the data directory still exists. Blocks.
+    pub fn check_directory(&self) {
+        let Some(Ok(lock_file)) = self.lock_file.as_ref().map(fs::File::metadata) else { return };
+        if lock_file.nlink() == 0 && !self.is_directory_removed.swap(true, Ordering::AcqRel) {
+            tracing::error!(
+                "the data directory was removed, so this master takes no changes: take a backup before it stops"
+            );
+            self.spare.store(0, Ordering::Relaxed);
+            self.changes.send_replace(SpaceLevel::Short);
+        }
+    }
+
+    /// The result of the last [`Self::check_directory`].
+    pub fn is_directory_removed(&self) -> bool {
+        self.is_directory_removed.load(Ordering::Acquire)
+    }
+
+    /// None: there is no free space to check.
+    fn place(&self) -> Option<&Place> {
+        if self.is_directory_removed() { None } else { self.place.as_ref() }
     }
 
     /// Watches the space level.
@@ -157,7 +203,7 @@ impl DiskReserve {
 
     /// Checks the free space now. Takes a few microseconds, longer when it allocates or releases the ballast.
     pub fn look(&self) -> SpaceLevel {
-        let Some(place) = &self.place else { return SpaceLevel::Plenty };
+        let Some(place) = self.place() else { return self.level() };
         let level = match place.look() {
             Ok((level, free)) => {
                 let level = if self.is_store_waiting() { level.min(SpaceLevel::Short) } else { level };
@@ -212,7 +258,7 @@ impl DiskReserve {
     /// # Errors
     /// `StorageFull` when there is no space.
     pub fn hold(&self, file: &fs::File, bytes: u64, remains: SpaceLevel) -> io::Result<()> {
-        let Some(place) = &self.place else { return Ok(()) };
+        let Some(place) = self.place() else { return Ok(()) };
         if missing(&file.metadata()?, bytes) == 0 {
             return Ok(());
         }
@@ -239,6 +285,9 @@ impl DiskReserve {
     /// # Errors
     /// `StorageFull` when it would not.
     pub fn require(&self, bytes: u64, remains: SpaceLevel) -> io::Result<()> {
+        if self.is_directory_removed() {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
         self.place.as_ref().map_or(Ok(()), |place| place.require(bytes, remains))
     }
 
@@ -251,7 +300,7 @@ impl DiskReserve {
 
     /// Whether `bytes` can be written without using the reserve.
     pub fn has(&self, bytes: u64) -> bool {
-        let Some(place) = &self.place else { return true };
+        let Some(place) = &self.place else { return !self.is_directory_removed() };
         self.look() == SpaceLevel::Plenty
             && (place.free)().is_ok_and(|free| free >= bytes + place.reserve / 2)
     }

@@ -60,6 +60,8 @@ pub enum ConnectionKind {
     Bulk,
     /// Calls about checkpoints. They must not wait behind an append, which Raft holds during an install.
     Checkpoint,
+    /// Requests for a call back, which delay the next call for as long as that takes.
+    CallBack,
 }
 
 struct Call {
@@ -311,7 +313,7 @@ async fn open_stream(
     connection_kind: ConnectionKind,
 ) -> io::Result<(mpsc::Sender<v1::RaftMessage>, Streaming<v1::RaftMessage>, Channel)> {
     let queued = match connection_kind {
-        ConnectionKind::Control => Duration::ZERO,
+        ConnectionKind::Control | ConnectionKind::CallBack => Duration::ZERO,
         ConnectionKind::Bulk | ConnectionKind::Checkpoint => transfer_time(limits::MESSAGE_MAX as u64),
     };
     let channel = rpc::connect_queued(env, address, Tuning::default(), queued).await?;
@@ -571,7 +573,7 @@ impl RaftNetwork<TypeConfig> for Client {
 /// # Errors
 /// When it cannot be asked within `bound`.
 pub async fn probe(peer: &Peer, about: u64, bound: Duration) -> io::Result<codec::ProbedRow> {
-    match peer.call(Body::Probe(codec::ProbeRow { about }), bound).await? {
+    match peer.call(Body::Probe(codec::ProbeRow { about, ..codec::ProbeRow::default() }), bound).await? {
         Body::Probed(row) => Ok(row),
         _ => Err(files::invalid("an unexpected answer to a probe")),
     }

@@ -23,6 +23,8 @@ pub enum Bar {
     /// No other master accepts its new address yet. The terms of its futile elections would later unseat the
     /// leader.
     Moving = 64,
+    /// It has just resigned, because the others could not connect to it (`membership/reachability.rs`).
+    Unreachable = 128,
 }
 
 #[derive(Default)]

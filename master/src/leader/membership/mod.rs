@@ -42,6 +42,17 @@ impl BackgroundJob for MembershipKeeper {
     }
 
     async fn run(self) {
+        let node = Arc::clone(&self.0.master.node);
+        tokio::select! {
+            biased;
+            () = self.maintain() => {}
+            never = node.resign_if_unreachable() => match never {},
+        }
+    }
+}
+
+impl MembershipKeeper {
+    async fn maintain(self) {
         let Self(leader) = self;
         let _guard = SpaceProbeGuard(Arc::clone(&leader));
         let mut last_logged = String::new();

@@ -6,6 +6,7 @@ use crate::chunks::repair::drain::{self, Drain};
 use crate::chunks::write_quorum;
 use crate::leader::store_failed;
 use crate::rpc::status::Warnings;
+use crate::storage::disk_reserve::DiskFault;
 use crate::subsystems::Subsystems;
 use dfs_proto::v1::{Concern, MaintenanceStatus, OverviewReply, StatusReply};
 use dfs_proto::{ByteLen, NodeId};
@@ -28,9 +29,21 @@ pub fn add_to(
     overview.master_engines =
         status.masters.iter().map(|master| term.leader.upgrades.engine_of(master.id)).collect();
 
-    overview.full_masters = term.leader.master.node.full_voters();
-    let warning = |id| format!("the disk of master {id} is full: free space on it");
-    warnings.extend(Concern::MasterDisk, overview.full_masters.iter().map(warning));
+    for (id, fault) in term.leader.master.node.disk_faults() {
+        match fault {
+            DiskFault::Full => {
+                overview.full_masters.push(id);
+                warnings
+                    .push(Concern::MasterDisk, format!("the disk of master {id} is full: free space on it"));
+            }
+            DiskFault::DirectoryRemoved => warnings.push(
+                Concern::MasterDirectory,
+                format!(
+                    "the data directory of master {id} was removed: take a backup before that master stops"
+                ),
+            ),
+        }
+    }
 
     let dependence = term.chunks.scanner.summary().dependence.clone();
     overview.host_dependent_chunks = dependence.chunks();

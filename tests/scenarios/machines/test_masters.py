@@ -1,0 +1,92 @@
+"""A master whose machine fails in part: nobody can connect to it, or its data directory is removed."""
+
+import shutil
+import time
+
+import pytest
+
+from harness.basics import run
+from harness.loopback import Cluster
+
+# Five rounds of call backs, and the pause before them.
+RESIGNATION_SECONDS = 30
+
+
+def drop_packets(rule):
+    run("nft", "add table ip cut; add chain ip cut input { type filter hook input priority 0; }")
+    run("nft", f"add rule ip cut input {rule} drop")
+
+
+@pytest.mark.needs("nft")
+@pytest.mark.parametrize("packets", ["tcp dport {port}", "tcp dport {port} ip length > 1400"])
+def test_a_leader_that_nobody_can_reach_resigns(sandbox, packets):
+    cluster = Cluster(sandbox, 3, 3).up()
+    cluster.wait_replicated()
+    leader = cluster.leader()
+    (sandbox.work / "file").write_text("data")
+
+    drop_packets(packets.format(port=cluster.address[leader].rpartition(":")[2]))
+    cluster.wait_logged(leader, "so it resigns")
+    cluster.wait_for("a file is stored", lambda: cluster.succeeds("--timeout", 5, "put", sandbox.work / "file", "/file"))
+    assert cluster.leader() != leader
+    assert cluster.dfs("cat", "/file").stdout == "data"
+
+
+def test_an_idle_leader_without_chunk_daemons_keeps_its_place_beside_a_frozen_follower(sandbox):
+    cluster = Cluster(sandbox, 3, 1).up()
+    cluster.wait_replicated()
+    leader = cluster.leader()
+
+    cluster.kill("chunkd-1")
+    cluster.freeze(next(master for master in cluster.masters if master != leader))
+    time.sleep(RESIGNATION_SECONDS + 15)
+    assert "resigns" not in cluster.log(leader)
+
+
+@pytest.mark.needs("nft")
+def test_a_leader_keeps_its_place_if_no_master_takes_new_connections(sandbox):
+    cluster = Cluster(sandbox, 3, 1).up()
+    cluster.wait_replicated()
+    leader = cluster.leader()
+
+    drop_packets("tcp dport 7101-7103 tcp flags == syn")
+    time.sleep(RESIGNATION_SECONDS + 15)
+    assert "resigns" not in cluster.log(leader)
+
+
+def test_the_only_master_takes_no_changes_without_its_directory_and_can_be_rescued(sandbox):
+    cluster = Cluster(sandbox, 1, 3).up()
+    (sandbox.work / "file").write_text("data")
+    cluster.dfs("put", sandbox.work / "file", "/file")
+
+    shutil.rmtree(cluster.data("master-1"))
+    cluster.wait_shown("the data directory of master 1 was removed")
+    assert "data directory was removed" in cluster.dfs("health", check=False).stdout
+    assert not cluster.succeeds("mkdir", "/lost")
+    # Longer than the state store waits between its flushes.
+    time.sleep(12)
+    assert cluster.dfs("cat", "/file").stdout == "data"
+
+    settings = ("--config", cluster.config("master-1"))
+    cluster.run("dfs-master", "backup", sandbox.work / "rescue", *settings)
+    cluster.stop("master-1")
+    cluster.run("dfs-master", "restore", sandbox.work / "rescue", *settings)
+    cluster.start("master-1")
+    cluster.wait_ready()
+    assert cluster.dfs("cat", "/file").stdout == "data"
+
+
+def test_a_leader_without_its_directory_hands_over_and_rejoins(sandbox):
+    cluster = Cluster(sandbox, 3, 1).up()
+    cluster.wait_replicated()
+    leader = cluster.leader()
+
+    shutil.rmtree(cluster.data(leader))
+    cluster.wait_logged(leader, "handed over")
+    cluster.wait_shown(f"the data directory of master {leader.removeprefix('master-')} was removed")
+    cluster.dfs("mkdir", "/kept")
+
+    cluster.stop(leader)
+    cluster.start(leader)
+    cluster.wait_replicated()
+    cluster.wait_for("the warning ends", lambda: not any("removed" in line for line in cluster.status()["warnings"]))
