@@ -483,11 +483,11 @@ fn the_mishaps_of_an_operator_lose_nothing() {
 #[allow(clippy::match_same_arms, reason = "each defect records its own seed")]
 fn shows(defect: Defect) -> (Scenario, &'static str, u64) {
     match defect {
-        Defect::NoGrace => (Scenario::Failovers, "no order", 17),
+        Defect::NoGrace => (Scenario::Failovers, "no order", 23),
         Defect::LateInvalidation => (Scenario::Shared, "no order", 1),
         Defect::GrantedTwice => (Scenario::Shared, "no order", 5),
         Defect::RangesOverlap => (Scenario::Ranges, "no order", 1),
-        Defect::AckBeforeSync => (Scenario::World, "I1:", 60),
+        Defect::AckBeforeSync => (Scenario::World, "I1:", 72),
         Defect::CommittedUnsynced => (Scenario::World, "I1:", 2),
         Defect::CutEarly => (Scenario::World, "I1:", 2),
         Defect::TermUnchecked => (Scenario::World, "I1:", 1),
@@ -504,7 +504,7 @@ fn shows(defect: Defect) -> (Scenario, &'static str, u64) {
         Defect::QuorumIgnored => (Scenario::LostQuorum, "I12:", 1),
         Defect::NoWriteBarrier => (Scenario::World, "I14:", history::FIRST_SEED),
         Defect::FragmentsUnverified => (Scenario::Forms, "I16:", 3),
-        Defect::ObjectsUnverified => (Scenario::Forms, "I16:", 1),
+        Defect::ObjectsUnverified => (Scenario::Forms, "I16:", 2),
         Defect::ClaimsIgnored => (Scenario::Clones, "I21:", 3),
         Defect::BackupNotHeld => (Scenario::Backup, "I14:", 1),
         Defect::OwnClockTrusted => (Scenario::WrongClock, "I20:", 1),
