@@ -141,7 +141,7 @@ def repair(turn: Turn, system: Installed, writer: Mount) -> None:
     for machine in [*servers, writer.machine]:
         machine.limit_link(None)
 
-    in_process(partial(write, writer.path / turn.make_home("repair") / "file", blocks(0, turn.options.amount(4096, 2048, 64))), turn.user)
+    in_process(partial(write, writer.path / turn.make_home("repair") / "file", blocks(0, turn.options.amount(12288, 4096, 64))), turn.user)
     # This seals its chunks.
     writer.stop()
     for machine in others:
