@@ -1,5 +1,6 @@
 """A cluster with short sessions, and a mount on it that ends with changes that the cluster lacks."""
 
+import contextlib
 import os
 import signal
 
@@ -40,13 +41,15 @@ class Machine:
         for attempt in range(10):
             name = f"work-{attempt}"
             self.program.begin(programs.after_stopping, self.stopped, work, self.top / name)
-            if self.program.has_returned(1.5):
-                self.program.result()
-                return name
-
+            is_prompt = self.program.has_returned(1.5)
             while not self.program.has_returned(0.2):
                 self.continue_server()
-            self.program.result()
+
+            # On a soft mount, a call that waits fails.
+            with contextlib.suppress(TimeoutError):
+                self.program.result()
+                if is_prompt:
+                    return name
             self.continue_server()
         pytest.fail("the calls wait for the cluster")
 
