@@ -52,9 +52,9 @@ pub struct Status {
     pub chunks: u64,
     /// The data of files, snapshots and the trash, without replication.
     pub live_bytes: u64,
-    /// The capacity of the chunk daemons.
+    /// The data that empty disks would hold with the default replication factor.
     pub total_bytes: u64,
-    /// The free space of the chunk daemons.
+    /// The free space, as in `dfs df`.
     pub free_bytes: u64,
     /// The default replication factor.
     pub replicas: u32,

@@ -190,8 +190,8 @@ impl ChunkManager {
         space.chunks -= reclaimable;
 
         let replicas = u64::from(self.leader.replicas.max(1));
-        let total = space.total / replicas;
-        let free = super::space::available_bytes(self, stats.trash_bytes).min(total);
+        let total = super::space::rooms::capacity_bytes(self);
+        let free = super::space::available_bytes(self, stats.trash_bytes);
         stats.total_bytes = total.max(stats.live_bytes).max(LEAST_TOTAL);
         stats.free_bytes = free.min(stats.total_bytes);
         stats.used_bytes = stats.total_bytes - stats.free_bytes;

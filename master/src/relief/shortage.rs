@@ -105,7 +105,14 @@ mod tests {
 
     fn rooms(free: &[u64]) -> Vec<Room> {
         let total = 1000 * GIB;
-        let room = |(node, &free)| Room { node: NodeId(node), total, free, used: total - free, deficit: 0 };
+        let room = |(node, &free)| Room {
+            node: NodeId(node),
+            total,
+            free,
+            used: total - free,
+            deficit: 0,
+            scattered: 0,
+        };
         (0..).zip(free).map(room).collect()
     }
 

@@ -123,7 +123,7 @@ fn storage(scrape: &mut Scrape, status: &StatusReply) {
     let compaction = status.compaction.unwrap_or_default();
     for (name, help, value) in [
         ("cluster_capacity_bytes", "Usable space at the default replication factor", status.total_bytes),
-        ("cluster_free_bytes", "The part of the usable space that is free", status.free_bytes),
+        ("cluster_free_bytes", "The part of the usable space that is free, as in statfs", status.free_bytes),
         ("cluster_live_bytes", "The data of files, snapshots and the trash, counted once", status.live_bytes),
         (
             "cluster_backup_held_bytes",

@@ -111,20 +111,20 @@ fn count_used_up(chunks: &ChunkManager) -> io::Result<usize> {
 /// The warning of a nearly full cluster. Like statfs, it divides the space by the replication factor.
 pub fn nearly_full(chunks: &ChunkManager) -> Option<String> {
     let replicas = u64::from(chunks.leader.replicas.max(1));
-    let total = rooms::read(chunks).iter().map(|room| room.total / replicas).fold(0, u64::saturating_add);
-    let free = rooms::writable_bytes(chunks, |_| 0);
+    let total = rooms::capacity_bytes(chunks);
+    let free = rooms::replicable_bytes(chunks, |_| 0);
 
     // Compaction keeps only a tenth free, however much more it could free.
     let ledger = chunks.space.ledger.borrow().clone().filter(|_| space::is_freed_in_time(chunks));
     let ledger = ledger.filter(|_| free >= total / FREE_SHARE_MIN / 2).unwrap_or_default();
-    if rooms::writable_bytes(chunks, |room| ledger.recoverable.on(room.node)) >= total / FREE_SHARE_MIN {
+    if rooms::replicable_bytes(chunks, |room| ledger.recoverable.on(room.node)) >= total / FREE_SHARE_MIN {
         return None;
     }
 
     let remedies = collect(chunks).map_or_else(String::new, |report| remedies(&report, replicas));
     let largest = largest_snapshot(chunks, replicas).unwrap_or_default();
     Some(format!(
-        "the cluster is nearly full: {} of {} are free; {remedies}{largest}remove files or add space, and \
+        "the cluster is nearly full: {} of {} are unused; {remedies}{largest}remove files or add space, and \
          see `dfs df`",
         format_bytes(free),
         format_bytes(total)

@@ -3,6 +3,8 @@
 use crate::limits::LEARNER_LAG_ENTRIES;
 use crate::v1::{Concern, MasterStatus, OverviewReply, StatusReply, TierStatus};
 
+const FULL: &str = "no free space";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Health {
     Healthy,
@@ -55,8 +57,9 @@ pub fn diagnose(overview: &OverviewReply) -> Vec<Problem> {
         ),
     ];
 
-    let mut found: Vec<_> =
-        overview.status.iter().flat_map(diagnose_status).chain(describe(counts)).collect();
+    let full = if overview.lacks_space_for_replicas { "no free space for all replicas" } else { FULL };
+    let of_status = overview.status.iter().flat_map(|status| diagnose_status(status, full));
+    let mut found: Vec<_> = of_status.chain(describe(counts)).collect();
 
     let degraded = |concern, text: &str| Problem { health: Health::Degraded, concern, text: text.to_owned() };
     if overview.is_backup_overdue {
@@ -80,11 +83,15 @@ pub fn diagnose(overview: &OverviewReply) -> Vec<Problem> {
 /// Those of [`overview_problems`] that the status alone shows.
 #[must_use]
 pub fn problems(status: &StatusReply) -> Vec<(Health, String)> {
-    diagnose_status(status).into_iter().map(|problem| (problem.health, problem.text)).collect()
+    diagnose_status(status, FULL).into_iter().map(|problem| (problem.health, problem.text)).collect()
 }
 
-fn diagnose_status(status: &StatusReply) -> Vec<Problem> {
+/// `full`: the text for a lack of space.
+fn diagnose_status(status: &StatusReply, full: &str) -> Vec<Problem> {
     let up = status.nodes.iter().filter(|node| node.state == "up").count() as u64;
+    let draining = status.nodes.iter().filter(|node| node.state == "up" && node.draining).count() as u64;
+    let quorum = u64::from(status.min_replicas.max(1));
+    let blocking_drains = if up >= quorum && up - draining < quorum { draining } else { 0 };
     let lagging = status.masters.iter().filter(|master| master.voter && is_behind(master, &status.masters));
     let lagging = lagging.count() as u64;
     let storage = status.storage.clone().unwrap_or_default();
@@ -123,10 +130,11 @@ fn diagnose_status(status: &StatusReply) -> Vec<Problem> {
         (Health::Degraded, status.nodes.len() as u64 - up, "chunk daemons down", Concern::DaemonDown),
         (
             Health::Degraded,
-            u64::from(status.min_replicas.max(1)).saturating_sub(up),
+            quorum.saturating_sub(up),
             "further chunk daemons needed for writes",
             Concern::FewDaemons,
         ),
+        (Health::Degraded, blocking_drains, "drains that block all writes", Concern::Drain),
         (
             Health::Degraded,
             status.nodes.iter().map(|node| node.failed_directories).sum(),
@@ -143,7 +151,7 @@ fn diagnose_status(status: &StatusReply) -> Vec<Problem> {
     ];
 
     let is_full = status.total_bytes > 0 && status.free_bytes == 0;
-    let full = || Problem { health: Health::Degraded, concern: Concern::Space, text: "no free space".into() };
+    let full = || Problem { health: Health::Degraded, concern: Concern::Space, text: full.to_owned() };
     describe(counts).chain(is_full.then(full)).collect()
 }
 

@@ -186,7 +186,7 @@ def test_a_full_daemon_does_not_count_for_the_write_quorum(sandbox):
     cluster.refused(1, "1 with space would be left", "node", "ok-to-stop", "chunkd-1")
     cluster.dfs("node", "ok-to-stop", "chunkd-3")
 
-    cluster.dfs("health")
+    assert cluster.dfs("health", check=False).stdout == "degraded (no free space for all replicas)\n"
     cluster.configure("chunkd-2", {"capacity": "4KiB"})
     cluster.restart("chunkd-2")
     cluster.wait_shown("needs 2 chunk daemons with free space, and 1 have any")

@@ -72,6 +72,7 @@ mod tests {
             Garbage { unused: ByDaemon([(node, 30)].into()), staying: ByDaemon([(node, 60)].into()) };
         let free = |used: u64, in_transit, written| {
             let room = Room {
+                scattered: 0,
                 node,
                 total: 100,
                 free: 100_u64.saturating_sub(used),

@@ -117,24 +117,35 @@ pub fn is_freed_in_time(manager: &ChunkManager) -> bool {
     manager.leader.master.settings.keep_deleted < Duration::from_millis(OPERATION_MS)
 }
 
-/// The free space of statfs, which includes what gives way to a write. `trash_bytes`: the state's counter.
+/// The free space of statfs and of the status, which includes what gives way to a write. `trash_bytes`: the
+/// state's counter.
 pub fn available_bytes(manager: &ChunkManager, trash_bytes: u64) -> u64 {
+    rooms::replicable_bytes(manager, giving_way(manager, trash_bytes)).min(rooms::capacity_bytes(manager))
+}
+
+/// Whether a write finds space, if only for a quorum of replicas.
+pub fn is_writable(manager: &ChunkManager, trash_bytes: u64) -> bool {
+    rooms::writable_bytes(manager, giving_way(manager, trash_bytes)) > 0
+}
+
+/// What each daemon would delete for a write.
+fn giving_way(manager: &ChunkManager, trash_bytes: u64) -> impl Fn(&rooms::Room) -> u64 {
     let survey = manager.space.survey.borrow().clone().filter(|_| is_freed_in_time(manager));
     let held = manager.space.reclaimable().bytes;
     let used = manager.nodes.space().chunks;
     let garbage_on = current_garbage(manager);
 
-    rooms::writable_bytes(manager, |room| {
+    move |room| {
         let trash = survey.as_ref().map_or(0, |survey| survey.freeable_on(room.node, trash_bytes));
         trash + ledger::share(room.used, held, used).max(garbage_on(room))
-    })
+    }
 }
 
-/// The same without the trash and the garbage.
+/// [`available_bytes`] without the trash and the garbage.
 pub fn unused_or_held_bytes(manager: &ChunkManager) -> u64 {
     let held = manager.space.reclaimable().bytes;
     let used = manager.nodes.space().chunks;
-    rooms::writable_bytes(manager, |room| ledger::share(room.used, held, used))
+    rooms::replicable_bytes(manager, |room| ledger::share(room.used, held, used))
 }
 
 /// The garbage of each daemon, including what only automatic backups hold.

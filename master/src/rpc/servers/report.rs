@@ -3,7 +3,7 @@
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::placement::{Candidate, min_free_space};
 use crate::chunks::repair::drain::{self, Drain};
-use crate::chunks::write_quorum;
+use crate::chunks::{space, write_quorum};
 use crate::leader::store_failed;
 use crate::rpc::status::Warnings;
 use crate::storage::disk_reserve::DiskFault;
@@ -49,7 +49,10 @@ pub fn add_to(
     overview.host_dependent_chunks = dependence.chunks();
     warnings.extend(Concern::HostDependence, dependence.warnings());
 
-    add_lack_of_space(&term.chunks, status, warnings);
+    let trash_bytes = term.leader.master.tree().trash_bytes;
+    overview.lacks_space_for_replicas =
+        status.free_bytes == 0 && space::is_writable(&term.chunks, trash_bytes);
+    add_lack_of_space(&term.chunks, warnings);
     add_maintenance(&term.chunks, overview, warnings);
     add_drains(&term.chunks, status, overview, warnings)
         .map_err(|error| Status::internal(store_failed("reading a daemon's chunks", &error).to_string()))
@@ -72,8 +75,8 @@ fn add_drains(
     Ok(())
 }
 
-/// Space that no write can use, in remainders or on too few daemons, does not count as free.
-fn add_lack_of_space(manager: &ChunkManager, status: &mut StatusReply, warnings: &mut Warnings) {
+/// Warns if too few daemons have unused space for a write, or for all its replicas.
+fn add_lack_of_space(manager: &ChunkManager, warnings: &mut Warnings) {
     let least = min_free_space(ByteLen(manager.leader.chunk_size));
     let needed = write_quorum::required(manager, 0, manager.leader.replicas);
     let mut open = manager.nodes.candidates_for(least);
@@ -81,10 +84,18 @@ fn add_lack_of_space(manager: &ChunkManager, status: &mut StatusReply, warnings:
 
     let with_space = open.iter().filter(|daemon| daemon.free >= least).count();
     if with_space < needed && open.len() >= needed {
-        status.free_bytes = 0;
         warnings.push(Concern::Space, format!(
             "a write needs {needed} chunk daemons with free space, and {with_space} have any: remove data, \
              or add space, which compaction needs too"
+        ));
+    } else if with_space < open.len().min(manager.leader.replicas as usize)
+        && let Some(full) = open.iter().find(|daemon| daemon.free < least)
+    {
+        warnings.push(Concern::Space, format!(
+            "chunk daemon {:016x} is full, so new data gets only {with_space} of {} replicas: add space there, or \
+             another daemon",
+            full.node.get(),
+            manager.leader.replicas
         ));
     }
 }

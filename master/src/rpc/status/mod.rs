@@ -8,7 +8,7 @@ pub use warnings::Warnings;
 use crate::chunks::nodes::{admission, millis};
 use crate::chunks::repair::queue::RepairProgress;
 use crate::chunks::scanner::plan::ScanSummary;
-use crate::chunks::write_quorum;
+use crate::chunks::{space, write_quorum};
 use crate::leader::{clock_skew, membership, store_failed, upgrade};
 use crate::namespace::sessions::Session;
 use crate::namespace::sessions::expiry::EXPIRY_MARGIN;
@@ -56,7 +56,6 @@ pub(super) fn overview(term: &Subsystems, warnings: &mut Warnings) -> Result<Sta
         node.flawed = flawed.get(&NodeId(node.node)).copied().unwrap_or(0);
     }
 
-    let space = term.chunks.nodes.space();
     let parked = term.chunks.tasks.parked();
     let backups =
         state::retention::holds(&*kv).map_err(|error| failed("reading the holds of backups", error))?;
@@ -64,7 +63,6 @@ pub(super) fn overview(term: &Subsystems, warnings: &mut Warnings) -> Result<Sta
         state::audit::read::alerts(&*kv).map_err(|error| failed("reading the alerts", error))?.alerts;
     let open_alerts = alerts.iter().filter(|alert| alert.open).count() as u64;
     let min_replicas = write_quorum::required(&term.chunks, 0, term.leader.replicas);
-    let replicas = u64::from(term.leader.replicas.max(1));
 
     let masters: Vec<MasterStatus> = raft
         .members
@@ -109,8 +107,8 @@ pub(super) fn overview(term: &Subsystems, warnings: &mut Warnings) -> Result<Sta
         reviews: reviews as u64,
         replicas: term.leader.replicas,
         chunk_size: term.leader.chunk_size,
-        total_bytes: space.total / replicas,
-        free_bytes: space.free / replicas,
+        total_bytes: space::rooms::capacity_bytes(&term.chunks),
+        free_bytes: space::available_bytes(&term.chunks, master.tree().trash_bytes),
         orphans: orphans as u64,
         repair: Some(repair(&term.chunks.repairs.progress(term.leader.now()))),
         compaction: Some(compaction(term)),
@@ -196,6 +194,7 @@ fn warn_of_chunks(
     let wanted = usize::try_from(term.leader.replicas).unwrap_or(1);
     let up: Vec<&NodeStatus> =
         nodes.iter().map(|(node, ..)| node).filter(|node| node.state == "up").collect();
+    let open = up.iter().filter(|node| !node.draining).count();
     let hosts: BTreeSet<&str> = up.iter().map(|node| node.host.as_str()).collect();
 
     if up.is_empty() {
@@ -209,6 +208,13 @@ fn warn_of_chunks(
              writes wait, then fail",
             up.len(),
             nodes.len()
+        ));
+    } else if open < min_replicas {
+        warnings.push(Concern::Drain, format!(
+            "a write needs {min_replicas} replicas (min_replicas), but {} of the {} chunk daemons that are up \
+             are draining: writes wait, then fail",
+            up.len() - open,
+            up.len()
         ));
     } else if up.len() < wanted {
         warnings.push(
