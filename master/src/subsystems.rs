@@ -16,6 +16,7 @@ use crate::chunks::gc::GarbageCollector;
 use crate::chunks::maintenance::MaintenanceUpkeep;
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::nodes::health_log::HealthLog;
+use crate::chunks::nodes::reachability::PortCheck;
 use crate::chunks::recovery::SpaceRecovery;
 use crate::chunks::reencrypt::Reencryptor;
 use crate::chunks::repair::Repairer;
@@ -188,6 +189,7 @@ impl Term for Subsystems {
         crate::relief::spawn_job(&self.namespace, &self.backups, jobs);
         jobs.spawn(CheckJob(Arc::clone(&self.fsck)));
         jobs.spawn(HealthLog(chunks()));
+        jobs.spawn(PortCheck(chunks()));
         jobs.spawn(Examiner(chunks()));
         jobs.spawn(Converter { manager: chunks(), tier_upkeep: Arc::clone(&self.tier_upkeep) });
         jobs.spawn(TierScrub::new(chunks()));

@@ -30,6 +30,7 @@ pub fn overview_problems(overview: &OverviewReply) -> Vec<(Health, String)> {
 /// [`overview_problems`], with the kind of each.
 #[must_use]
 pub fn diagnose(overview: &OverviewReply) -> Vec<Problem> {
+    let warnings = |kind: Concern| overview.concerns().filter(|concern| *concern == kind).count() as u64;
     let counts = [
         (
             Health::Degraded,
@@ -51,9 +52,15 @@ pub fn diagnose(overview: &OverviewReply) -> Vec<Problem> {
         ),
         (
             Health::Degraded,
-            overview.concerns().filter(|concern| *concern == Concern::MasterDirectory).count() as u64,
+            warnings(Concern::MasterDirectory),
             "masters whose data directory was removed",
             Concern::MasterDirectory,
+        ),
+        (
+            Health::Degraded,
+            warnings(Concern::DaemonUnreachable),
+            "chunk daemons that take no connections",
+            Concern::DaemonUnreachable,
         ),
     ];
 

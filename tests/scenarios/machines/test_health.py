@@ -2,8 +2,12 @@
 
 import os
 
+import pytest
+
 from harness.basics import MIB
 from harness.loopback import Cluster
+
+from .firewall import drop_packets, pass_all_packets
 
 
 def health(cluster):
@@ -39,4 +43,15 @@ def test_drains_that_block_writes_degrade_the_health(sandbox):
     cluster.wait_shown("1 of the 1 chunk daemons that are up are draining: writes wait")
 
     cluster.dfs("node", "undrain", "chunkd-1")
+    cluster.wait_for("it is healthy again", lambda: cluster.succeeds("health"))
+
+
+@pytest.mark.needs("nft")
+def test_a_daemon_behind_a_firewall_degrades_the_health(sandbox):
+    cluster = Cluster(sandbox).up()
+    drop_packets("tcp dport 7202")
+    cluster.wait_shown(f"cannot connect to chunk daemon {cluster.node_id('chunkd-2')} at 127.0.0.1:7202")
+    assert "chunk daemons that take no connections: 1" in health(cluster)
+
+    pass_all_packets()
     cluster.wait_for("it is healthy again", lambda: cluster.succeeds("health"))

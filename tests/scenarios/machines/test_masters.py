@@ -5,16 +5,12 @@ import time
 
 import pytest
 
-from harness.basics import run
 from harness.loopback import Cluster
+
+from .firewall import drop_packets
 
 # Five rounds of call backs, and the pause before them.
 RESIGNATION_SECONDS = 30
-
-
-def drop_packets(rule):
-    run("nft", "add table ip cut; add chain ip cut input { type filter hook input priority 0; }")
-    run("nft", f"add rule ip cut input {rule} drop")
 
 
 @pytest.mark.needs("nft")

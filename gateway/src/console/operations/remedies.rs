@@ -72,6 +72,10 @@ const fn remedy(concern: Concern) -> (&'static str, &'static str) {
             "Start the daemon. If it is gone for good, remove it after the repair.",
             "maintain#remove-a-chunk-daemon",
         ),
+        Concern::DaemonUnreachable => (
+            "Open the daemon's port in the firewall, or correct advertise in chunkd.toml.",
+            "troubleshooting#dfs-status-shows-a-warning",
+        ),
         Concern::DaemonRefused => {
             ("Check the daemon's key and its data directory.", "troubleshooting#a-chunk-daemon-does-not-join")
         }

@@ -100,7 +100,7 @@ impl Nodes {
 }
 
 impl Node {
-    fn responds(&self, now: Duration) -> bool {
+    pub(super) fn responds(&self, now: Duration) -> bool {
         self.link.is_some() && now.saturating_sub(self.seen) < Duration::from_millis(NODE_SUSPECT_MS)
     }
 
@@ -137,14 +137,13 @@ mod tests {
     use crate::chunks::nodes::{FULL_BELOW, Link};
     use dfs_proto::FeatureLevel;
     use dfs_proto::v1::{Heartbeat, NodeRow};
-    use std::collections::BTreeMap;
     use std::sync::Arc;
     use tokio::sync::mpsc;
 
     fn node(append_failures: Option<AppendFailures>) -> Node {
         let (orders, _) = mpsc::channel(1);
         let mut node = Node::new(NodeRow::default(), seconds(100.0), DEAD);
-        node.link = Some(Link { instance: 1, generation: 1, orders, pending: BTreeMap::new() });
+        node.link = Some(Link::new(1, 1, orders, Duration::ZERO));
         node.append_failures = append_failures;
         node
     }

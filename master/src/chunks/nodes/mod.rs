@@ -6,6 +6,7 @@ mod health;
 pub(crate) mod health_log;
 mod load;
 mod orders;
+pub(crate) mod reachability;
 mod sample;
 mod status;
 mod windows;
@@ -36,6 +37,19 @@ struct Link {
     generation: u64,
     orders: mpsc::Sender<Order>,
     pending: BTreeMap<u64, oneshot::Sender<OrderDone>>,
+    probes: reachability::Probes,
+}
+
+impl Link {
+    fn new(instance: u64, generation: u64, orders: mpsc::Sender<Order>, now: Duration) -> Self {
+        Self {
+            instance,
+            generation,
+            orders,
+            pending: BTreeMap::new(),
+            probes: reachability::Probes::new(now),
+        }
+    }
 }
 
 struct Node {
@@ -156,7 +170,7 @@ impl Nodes {
         node.unknown = 0;
         node.reported = false;
         node.max_level = max_level;
-        node.link = Some(Link { instance, generation, orders: sender, pending: BTreeMap::new() });
+        node.link = Some(Link::new(instance, generation, sender, now));
         drop(table);
         self.links.send_modify(|links| *links += 1);
         Attached { generation, orders }

@@ -53,6 +53,7 @@ pub fn add_to(
     overview.lacks_space_for_replicas =
         status.free_bytes == 0 && space::is_writable(&term.chunks, trash_bytes);
     add_lack_of_space(&term.chunks, warnings);
+    warnings.extend(Concern::DaemonUnreachable, term.chunks.nodes.unreachable());
     add_maintenance(&term.chunks, overview, warnings);
     add_drains(&term.chunks, status, overview, warnings)
         .map_err(|error| Status::internal(store_failed("reading a daemon's chunks", &error).to_string()))
