@@ -346,6 +346,7 @@ impl ControlStream {
             version: Versions::SUPPORTED.min,
             max_version: Versions::SUPPORTED.max,
             max_level: FeatureLevel::NEWEST.get(),
+            release: dfs_proto::RELEASE.to_owned(),
             history: if defect::has(Defect::HistoryUnchecked) {
                 String::new()
             } else {

@@ -13,18 +13,31 @@ pub fn own_clock_warning(leader_ms: u64, asked_ms: u64, answered_ms: u64) -> Opt
     skew_warning("this machine", nearest_ms.checked_signed_diff(leader_ms).filter(|_| leader_ms != 0)?)
 }
 
+/// A release as its program reports it.
+pub fn release_cell(release: Option<&str>) -> String {
+    format::name(release.unwrap_or("-").as_bytes())
+}
+
 /// The masters, for people.
-pub fn master_table(masters: &[MasterStatus]) -> String {
+pub fn master_table(masters: &[MasterStatus], overview: &OverviewReply) -> String {
     let rows: Vec<Vec<String>> = masters
         .iter()
         .map(|master| {
             let role = master_role(master);
             let state = master_state(master, masters);
             let log = master.matched.to_string();
-            vec![master.id.to_string(), master.address.clone(), role.to_owned(), log, state.to_owned()]
+            let release = release_cell(overview.master_release(master.id));
+            vec![
+                master.id.to_string(),
+                master.address.clone(),
+                role.to_owned(),
+                log,
+                state.to_owned(),
+                release,
+            ]
         })
         .collect();
-    table(&[">MASTER", "ADDRESS", "ROLE", ">LOG", "STATE"], &rows)
+    table(&[">MASTER", "ADDRESS", "ROLE", ">LOG", "STATE", "RELEASE"], &rows)
 }
 
 /// The chunk daemons, for people.
@@ -42,10 +55,14 @@ pub fn node_table(nodes: &[NodeStatus], overview: &OverviewReply) -> String {
                 format::size(node.used_bytes),
                 format::size(node.free_bytes),
                 format::ago(node.last_seen_ms),
+                release_cell(overview.node_release(node.node)),
             ]
         })
         .collect();
-    table(&["NODE", "ADDRESS", "HOST", "RACK", "STATE", ">CHUNKS", ">USED", ">FREE", "SEEN"], &rows)
+    table(
+        &["NODE", "ADDRESS", "HOST", "RACK", "STATE", ">CHUNKS", ">USED", ">FREE", "SEEN", "RELEASE"],
+        &rows,
+    )
 }
 
 fn node_state(node: &NodeStatus, overview: &OverviewReply) -> String {

@@ -23,7 +23,7 @@ pub mod version;
 
 pub use error::{FsError, FsResult};
 pub use ids::{ByteLen, ByteOffset, ChunkId, Epoch, InodeNo, NodeId, SessionId};
-pub use version::{FeatureLevel, Versions};
+pub use version::{FeatureLevel, RELEASE, Versions};
 
 /// The oldest protocol version that this program speaks, and the one that it puts into handshakes and chunk
 /// requests. [`Versions::SUPPORTED`] is the whole range.

@@ -7,6 +7,15 @@ use crate::v1::ErrorCode;
 use crate::{FsError, FsResult, PROTOCOL_VERSION};
 use std::fmt;
 
+/// The release of this program.
+pub const RELEASE: &str = env!("CARGO_PKG_VERSION");
+
+/// The release that a peer reports, cut to a length that may be kept for each.
+#[must_use]
+pub fn reported_release(text: &str) -> String {
+    text.chars().take(32).collect()
+}
+
 /// A set of commands, rows and formats that every master and chunk daemon of a cluster must support.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FeatureLevel(u32);

@@ -6,7 +6,7 @@ use crate::context::Context;
 use crate::error::CliError;
 use crate::{Result, arguments, json};
 use dfs_client::v1::change_master_request::Change;
-use dfs_client::v1::{ChangeMasterRequest, StatusRequest};
+use dfs_client::v1::{ChangeMasterRequest, OverviewRequest, StatusRequest};
 use std::time::Duration;
 
 /// Without `--wait`, a new master may go this long without progress.
@@ -48,11 +48,12 @@ fn parse_address(text: &str) -> Result<String, &'static str> {
 pub async fn run(context: &Context, command: Command) -> Result {
     match command {
         Command::Ls => {
-            let status = context.status().await?;
+            let mut overview = context.overview(OverviewRequest::default()).await?;
+            let masters = overview.status.take().unwrap_or_default().masters;
             if context.output.json {
-                context.output.value(&json::list::<_, json::Master>(&status.masters))
+                context.output.value(&json::Master::list(&masters, &overview))
             } else {
-                context.output.text(&master_table(&status.masters))
+                context.output.text(&master_table(&masters, &overview))
             }
         }
         Command::Add { address, key, wait } => {

@@ -1,6 +1,6 @@
 //! `dfs status`: queries the leader for the cluster's state and formats it.
 
-use crate::cluster_status::{master_table, node_table, own_clock_warning};
+use crate::cluster_status::{master_table, node_table, own_clock_warning, release_cell};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::output::table;
@@ -118,7 +118,7 @@ fn to_text(status: &StatusReply, overview: &OverviewReply) -> String {
         "raft      term {}, applied {}, checkpoint {}\n\n",
         status.term, status.applied, status.snapshot
     ));
-    text.push_str(&master_table(&status.masters));
+    text.push_str(&master_table(&status.masters, overview));
     text.push('\n');
     text.push_str(&node_table(&status.nodes, overview));
 
@@ -148,6 +148,7 @@ fn session_table(sessions: &[SessionStatus], overview: &OverviewReply) -> String
                 format::ago(session.last_seen_ms),
                 format::name(session.identity.as_bytes()),
                 if overview.is_dormant(session) { "dormant" } else { "active" }.to_owned(),
+                release_cell(overview.client_release(session.session)),
             ]
         })
         .collect();
@@ -164,6 +165,7 @@ fn session_table(sessions: &[SessionStatus], overview: &OverviewReply) -> String
             "SEEN",
             "IDENTITY",
             "STATE",
+            "RELEASE",
         ],
         &rows,
     )

@@ -112,7 +112,7 @@ impl Status {
             max_level: FeatureLevel::of(status.max_level).get(),
             upgrade_available: is_upgrade_available(status),
             upgrade_blockers: status.upgrade_blockers.clone(),
-            masters: list(&status.masters),
+            masters: Master::list(&status.masters, overview),
             nodes: Node::list(&status.nodes, overview),
             sessions: status.sessions.iter().map(|session| Session::new(session, overview)).collect(),
             files: status.files,
@@ -156,20 +156,27 @@ pub struct Master {
     pub voter: bool,
     /// The index of the last log entry that it is known to have.
     pub matched: u64,
+    /// Its release, if it has reported one.
+    pub release: Option<String>,
     /// The newest feature level that it supports, if known.
     pub max_level: Option<u32>,
     /// How far its clock is ahead of the leader's, if known.
     pub clock_offset_ms: Option<i64>,
 }
 
-impl From<&v1::MasterStatus> for Master {
-    fn from(master: &v1::MasterStatus) -> Self {
+impl Master {
+    pub fn list(masters: &[v1::MasterStatus], overview: &v1::OverviewReply) -> Vec<Self> {
+        masters.iter().map(|master| Self::new(master, overview)).collect()
+    }
+
+    fn new(master: &v1::MasterStatus, overview: &v1::OverviewReply) -> Self {
         Self {
             id: master.id,
             address: master.address.clone(),
             leader: master.leader,
             voter: master.voter,
             matched: master.matched,
+            release: overview.master_release(master.id).map(str::to_owned),
             max_level: if_set(&master.max_level),
             clock_offset_ms: master.clock_offset_ms,
         }
@@ -205,6 +212,8 @@ pub struct Node {
     pub free_bytes: u64,
     /// The time since the leader last heard from it.
     pub last_seen_ms: u64,
+    /// Its release, if it has reported one.
+    pub release: Option<String>,
     /// The newest feature level that it supports, if known.
     pub max_level: Option<u32>,
     /// How far its clock is ahead of the leader's, if known.
@@ -231,6 +240,7 @@ impl Node {
             used_bytes: node.used_bytes,
             free_bytes: node.free_bytes,
             last_seen_ms: node.last_seen_ms,
+            release: overview.node_release(node.node).map(str::to_owned),
             max_level: if_set(&node.max_level),
             clock_offset_ms: node.clock_offset_ms,
         }
@@ -260,6 +270,8 @@ pub struct Session {
     pub leases: u64,
     /// Its requests to this leader.
     pub requests: u64,
+    /// Its release, if it has reported one.
+    pub release: Option<String>,
     /// The newest feature level that it supports, if known.
     pub max_level: Option<u32>,
     /// How far its clock is ahead of the leader's, if known.
@@ -279,6 +291,7 @@ impl Session {
             locks: session.locks,
             leases: session.leases,
             requests: session.requests,
+            release: overview.client_release(session.session).map(str::to_owned),
             max_level: if_set(&session.max_level),
             clock_offset_ms: session.clock_offset_ms,
         }

@@ -151,6 +151,7 @@ impl SessionState {
             version: Versions::SUPPORTED.min,
             max_version: Versions::SUPPORTED.max,
             max_level: FeatureLevel::NEWEST.get(),
+            release: dfs_proto::RELEASE.to_owned(),
             history: self.identity.history.clone(),
             session: self.identity.session,
             nonce: self.identity.nonce,

@@ -11,7 +11,7 @@ use dfs_proto::v1::admin_client::AdminClient;
 use dfs_proto::v1::{
     self, DescribeReply, DescribeRequest, MasterStatus, NodeStatus, SessionStatus, UpgradeReply, system,
 };
-use dfs_proto::{FeatureLevel, FsError, limits};
+use dfs_proto::{FeatureLevel, FsError, RELEASE, limits};
 use dfs_transport::rpc::{self, Tuning};
 use futures::future::join_all;
 use parking_lot::{Mutex, MutexGuard};
@@ -40,6 +40,7 @@ struct Description {
     /// Empty if unknown.
     host: String,
     state_engine: String,
+    release: String,
     max_level: FeatureLevel,
     clock_offset_ms: Option<i64>,
     cluster_time_ms: Option<u64>,
@@ -105,6 +106,14 @@ impl Upgrades {
         }
     }
 
+    /// The releases of the masters that answered the last survey.
+    pub fn releases(&self) -> Vec<(u64, String)> {
+        self.survey()
+            .iter()
+            .filter_map(|(id, answer)| Some((*id, answer.as_ref().ok()?.release.clone())))
+            .collect()
+    }
+
     /// Adds the supported level and the clock offset from the last survey.
     pub fn annotate(&self, master: &mut MasterStatus) {
         if let Some(Ok(description)) = self.survey().get(&master.id) {
@@ -121,6 +130,7 @@ pub fn describe(master: &MasterContext) -> Response<DescribeReply> {
     let mut response = Response::new(DescribeReply {
         host: master.settings.host.clone(),
         state_engine: master.node.state_engine().name().to_owned(),
+        release: RELEASE.to_owned(),
         max_level: FeatureLevel::NEWEST.get(),
         common_settings: master.settings.common.iter().map(setting).collect(),
         now_ms: master.clock.machine_ms(),
@@ -159,14 +169,22 @@ async fn ask(master: &MasterContext, address: &str) -> Result<Description, Surve
                     .filter_map(|header| String::from_utf8(header.to_bytes().ok()?.to_vec()).ok())
                     .collect();
 
-                let DescribeReply { host, state_engine, max_level, now_ms, cluster_time_ms, common_settings } =
-                    reply.into_inner();
+                let DescribeReply {
+                    host,
+                    state_engine,
+                    release,
+                    max_level,
+                    now_ms,
+                    cluster_time_ms,
+                    common_settings,
+                } = reply.into_inner();
                 let differing_settings = differing_settings(master, &common_settings);
                 master.clock.record(&Server::master(address), now_ms);
                 let clock_offset_ms = clock_skew::offset_ms(now_ms, &*master.env.clock);
                 Ok(Description {
                     host,
                     state_engine,
+                    release,
                     max_level: FeatureLevel::of(max_level),
                     clock_offset_ms,
                     cluster_time_ms,
@@ -186,6 +204,7 @@ async fn survey(master: &MasterContext) -> Survey {
     let own = || Description {
         host: master.settings.host.clone(),
         state_engine: master.node.state_engine().name().to_owned(),
+        release: RELEASE.to_owned(),
         max_level: FeatureLevel::NEWEST,
         clock_offset_ms: Some(0),
         cluster_time_ms: None,

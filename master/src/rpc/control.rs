@@ -155,6 +155,7 @@ async fn admit(
 
     let max_level = FeatureLevel::of(hello.max_level);
     let Attached { generation, orders } = manager.nodes.attach(row, hello.instance, max_level);
+    manager.nodes.set_release(id, &hello.release);
     let ended = manager.leader.ended();
     manager.repairs.returned(id);
     frame.masters = master.node.voters();

@@ -52,12 +52,27 @@ pub(super) fn collect(term: &Subsystems, request: OverviewRequest) -> Result<Ove
         status.sessions.extend(dormant);
     }
 
+    overview.releases = Some(releases(term, request.sessions));
     overview.is_encryption_pending = term.leader.master.keys.config.encrypt && term.chunks.current_key() == 0;
     overview.is_tiering_advancing = crate::chunks::tiers::health::is_tiering_advancing(&term.chunks);
     overview.claim_warnings =
         super::storage::claim_warnings(term).map_err(|error| Status::internal(error.to_string()))?;
     overview.status = Some(status);
     Ok(overview)
+}
+
+fn releases(term: &Subsystems, with_sessions: bool) -> v1::Releases {
+    let mut releases = v1::Releases::default();
+    releases.masters.extend(term.leader.upgrades.releases());
+    releases.nodes.extend(term.chunks.nodes.releases());
+
+    if with_sessions {
+        let tables = term.namespace.tables();
+        releases
+            .sessions
+            .extend(tables.sessions.iter().map(|(id, session)| (id.get(), session.release.clone())));
+    }
+    releases
 }
 
 pub(super) fn mirrors(term: &Subsystems) -> dfs_proto::FsResult<MirrorStatus> {

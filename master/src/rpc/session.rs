@@ -190,6 +190,7 @@ async fn attach(
         let (generation, replaced) = tables.attach(session, now).ok_or_else(expired)?;
         if let Some(attached) = tables.sessions.get_mut(&session) {
             attached.max_level = Some(max_level);
+            attached.release = dfs_proto::version::reported_release(&hello.release);
             attached.identity = (identity.id, identity.name.clone());
             attached.recalls.extend(recalls);
         }

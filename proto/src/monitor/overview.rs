@@ -1,6 +1,11 @@
 //! Reads the cluster's overview.
 
 use crate::v1::{DrainProgress, NodeStatus, OverviewReply, SessionStatus};
+use std::collections::BTreeMap;
+
+fn known(releases: &BTreeMap<u64, String>, id: u64) -> Option<&str> {
+    releases.get(&id).map(String::as_str).filter(|release| !release.is_empty())
+}
 
 impl OverviewReply {
     /// The chunk daemons of the status.
@@ -13,6 +18,24 @@ impl OverviewReply {
     #[must_use]
     pub fn maintenance_s(&self, node: u64) -> Option<u64> {
         self.maintenance.iter().find(|window| window.node == node).map(|window| window.seconds_left)
+    }
+
+    /// None: it is unknown.
+    #[must_use]
+    pub fn master_release(&self, id: u64) -> Option<&str> {
+        known(&self.releases.as_ref()?.masters, id)
+    }
+
+    /// None: it is unknown.
+    #[must_use]
+    pub fn node_release(&self, node: u64) -> Option<&str> {
+        known(&self.releases.as_ref()?.nodes, node)
+    }
+
+    /// None: it is unknown.
+    #[must_use]
+    pub fn client_release(&self, session: u64) -> Option<&str> {
+        known(&self.releases.as_ref()?.sessions, session)
     }
 
     /// None: the chunk daemon is not draining.

@@ -37,7 +37,7 @@ WITHOUT_VALUE |= {f"Usage.{key}" for key in ("uid", "user", "gid", "group")}
 WITHOUT_VALUE |= {"Difference.from", "Difference.ranges", "Difference.ranges.[]"}
 WITHOUT_VALUE |= {"ByteRange.offset", "ByteRange.length"}
 # Keys that 0.3.0 did not print. They are compared with the reference only.
-ADDED = {"Top.waits"}
+ADDED = {"Top.waits", "Master.release", "Node.release", "Session.release"}
 WITHOUT_VALUE |= {*ADDED, "Top.waits.[]"}
 WITHOUT_VALUE |= {f"ClientWaits.{key}" for key in ("cause", "client", "host", "identity", "session")}
 WITHOUT_VALUE |= {f"ClientWaits.{rate}_per_second" for rate in ("operations", "read_bytes", "written_bytes")}

@@ -55,3 +55,16 @@ def test_a_daemon_behind_a_firewall_degrades_the_health(sandbox):
 
     pass_all_packets()
     cluster.wait_for("it is healthy again", lambda: cluster.succeeds("health"))
+
+
+def test_the_status_shows_the_release_of_each_server_and_client(sandbox):
+    cluster = Cluster(sandbox, 3, 1).up()
+    cluster.mount()
+    release = cluster.dfs("--version").stdout.split()[1]
+
+    def releases():
+        status = cluster.json("status", "--clients")
+        return [program["release"] for kind in ("masters", "nodes", "sessions") for program in status[kind]]
+
+    cluster.wait_for("all have reported", lambda: releases() == [release] * 5)
+    assert cluster.dfs("status", "--clients").stdout.count(f" {release}\n") == 5

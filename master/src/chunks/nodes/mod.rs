@@ -62,6 +62,8 @@ struct Node {
     heartbeat: Option<Heartbeat>,
     /// The newest feature level that the process behind `link` supports.
     max_level: FeatureLevel,
+    /// That of the process that attached last.
+    release: String,
     /// How far its clock was ahead at its last heartbeat.
     clock_offset_ms: Option<i64>,
     /// Since when even a new access token has expired by its clock.
@@ -415,6 +417,7 @@ impl Node {
             dead_after,
             heartbeat: None,
             max_level: FeatureLevel::V1,
+            release: String::new(),
             clock_offset_ms: None,
             rejects_tokens_since: None,
             append_failures: None,

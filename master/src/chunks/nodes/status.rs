@@ -1,9 +1,21 @@
 //! The chunk daemons as `dfs status` and `dfs top` show them.
 
 use super::{Node, Nodes, load, millis};
+use dfs_proto::NodeId;
 use dfs_proto::v1::{self, NodeStatus};
+use dfs_proto::version::reported_release;
 
 impl Nodes {
+    pub fn set_release(&self, node: NodeId, release: &str) {
+        if let Some(node) = self.table().nodes.get_mut(&node) {
+            node.release = reported_release(release);
+        }
+    }
+
+    pub fn releases(&self) -> Vec<(u64, String)> {
+        self.table().nodes.values().map(|node| (node.row.node, node.release.clone())).collect()
+    }
+
     /// Every daemon with its disk load.
     pub fn loads(&self) -> Vec<v1::DaemonLoad> {
         let now = self.clock.boot();

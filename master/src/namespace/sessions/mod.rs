@@ -39,6 +39,8 @@ pub(crate) struct Session {
     pub requests: u64,
     /// The newest feature level that its client supports; None until the client attaches.
     pub max_level: Option<FeatureLevel>,
+    /// Its client's release; empty if unknown.
+    pub release: String,
     /// How far its client's clock was ahead at the last keep-alive.
     pub clock_offset_ms: Option<i64>,
     /// Wakes its stream.
@@ -63,6 +65,7 @@ impl Session {
             surplus: 0,
             requests: 0,
             max_level: None,
+            release: String::new(),
             clock_offset_ms: None,
             wake: Arc::default(),
         }
