@@ -106,6 +106,7 @@ EXTRA_PACKAGES = {
     "kubernetes/cluster": CONTAINERD,
     "kubernetes/read_only": {"openssl": "openssl"},
     "kubernetes/security": {"openssl": "openssl"},
+    "machines/masters": {"mkfs.btrfs": "btrfs-progs"},
     "masters/second_cluster": {"faketime": "faketime"},
     "mirror": {"git": "git"},
     "space/alert_space": {"faketime": "faketime"},

@@ -1,12 +1,16 @@
-"""A master whose machine fails in part: nobody can connect to it, or its data directory is removed."""
+"""A master whose machine fails in part: nobody can connect to it, or its data directory is full or removed."""
 
+import itertools
+import os
 import shutil
 import time
 
 import pytest
 
+from harness.basics import run
 from harness.loopback import Cluster
 
+from .disks import mount_disk
 from .firewall import drop_packets
 
 # Five rounds of call backs, and the pause before them.
@@ -86,3 +90,38 @@ def test_a_leader_without_its_directory_hands_over_and_rejoins(sandbox):
     cluster.start(leader)
     cluster.wait_replicated()
     cluster.wait_for("the warning ends", lambda: not any("removed" in line for line in cluster.status()["warnings"]))
+
+
+@pytest.mark.needs("mkfs.btrfs")
+def test_a_master_on_btrfs_outlasts_a_full_disk(sandbox):
+    cluster = Cluster(sandbox, 1, 1, {"replicas": 1, "reserve": "64MiB"})
+    disk = mount_disk(cluster.data("disk"), "btrfs")
+    cluster.configure("master-1", {"data": disk / "master"})
+    place = cluster.up().mount()
+    names = itertools.count()
+
+    def change():
+        """Whether a few changes are accepted."""
+        try:
+            for path in (place / str(name) for name in itertools.islice(names, 50)):
+                path.mkdir()
+                os.setxattr(path, "user.value", os.urandom(3000))
+            run("sync", place, check=False)
+        except OSError:
+            return False
+        return True
+
+    assert change()
+    stored = [path for path in (disk / "master").rglob("*") if path.is_file() and path.stat().st_size > 100_000]
+    assert stored
+    assert [path for path in stored if "C" not in run("lsattr", path).stdout.split()[0]] == []
+
+    def is_refused_on_a_full_disk():
+        run("dd", "if=/dev/zero", f"of={disk / 'filler'}", "bs=1M", "oflag=append", "conv=notrunc", check=False)
+        return not change()
+
+    cluster.wait_for("changes are refused", is_refused_on_a_full_disk)
+    (disk / "filler").unlink()
+    run("sync", "-f", disk)
+    cluster.wait_for("changes are accepted", change)
+    cluster.fsck()

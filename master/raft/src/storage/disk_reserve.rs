@@ -18,12 +18,13 @@
 //! space for some rows, the level stays SHORT until it has taken them.
 //!
 //! The disk may fill between a check and the write. So the log and the state store preallocate blocks beyond
-//! the ends of their files ([`DiskReserve::hold`]).
+//! the ends of their files ([`DiskReserve::hold`]), and overwrite them in place ([`overwrite_in_place`]).
 //!
 //! A removed data directory counts as SHORT for good. Its open files still take writes, but end with the process.
 
 use dfs_env::Env;
 use parking_lot::Mutex;
+use rustix::fs::{IFlags, fstatfs, ioctl_getflags, ioctl_setflags};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -83,6 +84,16 @@ fn judge(reserve: u64, free: u64, held: bool) -> Verdict {
         false if free >= half / 8 => Verdict::Stay(SpaceLevel::Short),
         false => Verdict::Stay(SpaceLevel::None),
     }
+}
+
+/// Turns copy-on-write off for the files that are created below a directory on btrfs. There, every overwrite
+/// would need a new block, which no preallocation can hold.
+pub fn overwrite_in_place(dir: &Path) -> io::Result<()> {
+    let dir = fs::File::open(dir)?;
+    if fstatfs(&dir)?.f_type == libc::BTRFS_SUPER_MAGIC {
+        ioctl_setflags(&dir, ioctl_getflags(&dir)? | IFlags::NOCOW)?;
+    }
+    Ok(())
 }
 
 /// The free-space reserve of one data directory.

@@ -55,6 +55,10 @@ fn failed(dir: &Path, action: &str, error: &io::Error) -> StartError {
 /// `Failed` when another process uses it or it cannot be worked with.
 pub fn lock(dir: &Path) -> Result<fs::File, StartError> {
     fs::create_dir_all(dir).map_err(|error| failed(dir, "cannot make the data directory", &error))?;
+    if let Err(error) = super::disk_reserve::overwrite_in_place(dir) {
+        tracing::warn!(%error, "cannot turn copy-on-write off: a full disk may stop this master");
+    }
+
     let lock = fs::OpenOptions::new().create(true).append(true).open(dir.join("LOCK"));
     let lock = lock.map_err(|error| failed(dir, "cannot write to the data directory", &error))?;
     match lock.try_lock() {
