@@ -7,6 +7,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "session",
         "chunk",
         "control",
+        "disks",
         "maintenance",
         "raft",
         "admin",

@@ -13,6 +13,7 @@
 use crate::access::Access;
 use crate::data_dir::cluster_history::History;
 use crate::data_dir::term_fence::TermFence;
+use crate::disks::Disks;
 use crate::replication::copy::Copier;
 use crate::store::Store;
 use crate::store::commands::CommandOutcome;
@@ -80,6 +81,7 @@ pub struct ControlStream {
     pub info: NodeInfo,
     pub terms: Arc<TermFence>,
     pub history: Arc<History>,
+    pub disks: Arc<Disks>,
     /// Shared with the chunk service, which takes only appends that name this daemon while it is set.
     pub awaiting_admission: Arc<AtomicBool>,
     /// Whether the stream to a leader is up.
@@ -101,7 +103,7 @@ type Frames = mpsc::Sender<v1::NodeFrame>;
 
 /// The masters of the settings, with the list beside the credential and in the working data directories.
 pub fn known_masters(env: &Env, configured: &[String], store: &Store) -> KnownMasters {
-    let working = store.0.dirs.all.iter().filter(|dir| dir.failure().is_none());
+    let working = store.0.dirs.all().filter(|dir| dir.failure().is_none());
     KnownMasters::new(env, configured).in_data_dirs(working.map(|dir| dir.path.clone()))
 }
 
@@ -340,8 +342,7 @@ impl ControlStream {
     pub fn hello(&self) -> v1::NodeHello {
         let info = &self.info;
         let message = [info.node.to_le_bytes(), info.instance.to_le_bytes()].concat();
-        let may_hold_chunks =
-            self.store.count() > 0 || self.store.0.dirs.all.iter().any(|dir| dir.is_unread());
+        let may_hold_chunks = self.store.count() > 0 || self.store.0.dirs.all().any(|dir| dir.is_unread());
         v1::NodeHello {
             version: Versions::SUPPORTED.min,
             max_version: Versions::SUPPORTED.max,
@@ -413,6 +414,9 @@ impl ControlStream {
             loop {
                 tokio::select! {
                     _ = beats.tick() => break,
+                    () = self.store.await_outdated_report() => {
+                        return Err(FsError::new(ErrorCode::ErrorUnavailable, "the disks have changed: reporting anew"));
+                    }
                     changed = self.store.next_reports() => send(frames, report(&changed, false)).await?,
                     _ = unsealed.tick() => self.report_matching(frames, |found| !found.sealed).await?,
                 }
@@ -450,6 +454,7 @@ impl ControlStream {
         let totals = self.store.0.dirs.totals();
         let beyond_free =
             |limit| self.store.0.dirs.totals_within(limit).free_bytes.saturating_sub(totals.free_bytes);
+        let load = meter.read(&self.store);
         let heartbeat = v1::Heartbeat {
             seq,
             total_bytes: totals.total_bytes,
@@ -459,9 +464,10 @@ impl ControlStream {
             rescue_bytes: beyond_free(Limit::Rescue),
             chunks: self.store.count(),
             deficit_bytes: self.store.0.dirs.deficit_bytes(),
-            dirs: self.store.0.dirs.report(),
+            dirs: self.disks.report(meter),
+            wanted_seals: self.disks.take_wanted_seals(),
             tiers: self.copier.forms.tiers.take_reports(),
-            load: Some(meter.read(&self.store)),
+            load: Some(load),
             now_ms: self.env.clock.system_ms(),
         };
         v1::NodeFrame { heartbeat: Some(heartbeat), ..Default::default() }
@@ -543,9 +549,13 @@ impl ControlStream {
             Some(v1::order::Op::Copy(copy)) => copy.chunk,
             Some(v1::order::Op::Verify(verify)) => verify.chunk,
             Some(v1::order::Op::Gather(rewrite)) => rewrite.chunk,
-            Some(v1::order::Op::Encode(_) | v1::order::Op::Upload(_) | v1::order::Op::Headroom(_)) | None => {
-                0
-            }
+            Some(
+                v1::order::Op::Encode(_)
+                | v1::order::Op::Upload(_)
+                | v1::order::Op::Headroom(_)
+                | v1::order::Op::Disk(_),
+            )
+            | None => 0,
         };
 
         let discards = matches!(&order.op, Some(v1::order::Op::Seal(seal)) if seal.length == 0);
@@ -583,6 +593,9 @@ impl ControlStream {
             Some(Op::Gather(rewrite)) => return self.copier.rewrite_chunk(rewrite).await.map(response),
             Some(Op::Encode(encode)) => return Box::pin(self.copier.encode(encode)).await,
             Some(Op::Upload(upload)) => return Box::pin(self.copier.upload(upload)).await,
+            Some(Op::Disk(order)) => {
+                return self.disks.change(order).await.map(|()| v1::OrderDone::default());
+            }
             Some(Op::Headroom(headroom)) => {
                 self.store.0.dirs.allow_headroom(ChunkId(headroom.chunk));
                 return Ok(v1::OrderDone::default());

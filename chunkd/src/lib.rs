@@ -9,16 +9,19 @@
 //! * `stop_notice.rs`: the request for maintenance at a clean stop.
 //! * `access.rs`: the checks of peers and access tokens.
 //! * `data_dir/`: the identity, cluster history and Raft term of the data directories.
+//! * `disks/`: adds, drains, levels and removes disks while the daemon runs.
 
 mod access;
 pub mod config;
 mod control_stream;
 mod data_dir;
+mod disks;
 mod forms;
 mod metrics;
 mod read_stream;
 mod replication;
 mod server;
+mod settings_file;
 mod stop_notice;
 pub mod store;
 mod succession;
@@ -26,18 +29,22 @@ mod succession;
 pub use config::Config;
 pub use data_dir::erase::erase;
 pub use data_dir::identity::StartError;
+pub use settings_file::SettingsFile;
 
 use access::Access;
 use control_stream::{ControlStream, NodeInfo};
-use data_dir::identity::{DiskProbe, Locks};
+use data_dir::disk_states::DiskStates;
+use data_dir::identity::{Claim, DiskProbe, Locks};
 use dfs_env::Env;
 use dfs_proto::limits::MESSAGE_MAX;
 use dfs_proto::v1;
 use dfs_transport::rpc::{self, Tuning};
 use dfs_transport::tls::renewal::Renewer;
+use disks::Disks;
 use futures::future::{BoxFuture, join};
 use replication::copy::Copier;
 use server::{ChunkService, Context};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -61,7 +68,7 @@ pub struct Daemon {
     control: ControlStream,
     stop: watch::Sender<bool>,
     tasks: Vec<JoinHandle<()>>,
-    _locks: Locks,
+    locks: Locks,
 }
 
 /// The cluster that a daemon with these settings would serve. Reads no data directory.
@@ -93,36 +100,7 @@ impl Daemon {
             env.net.listen(&config.listen).await.map_err(|error| {
                 StartError::Failed(format!("cannot listen on {}: {error}", config.listen))
             })?;
-        let DiskProbe { good: paths, hung, has_identity } = match &config.data[..] {
-            // Without it there is nothing to serve.
-            [only] => DiskProbe { good: vec![only.clone()], ..DiskProbe::default() },
-            all => data_dir::identity::answering(&env, all, HUNG).await,
-        };
-
-        if !hung.is_empty() && !has_identity {
-            // The others would get the number of another daemon.
-            let text =
-                "no responding disk holds this daemon's identity: check the disks of the data directories"
-                    .to_owned();
-            return Err(StartError::Failed(text));
-        }
-
-        let claiming = env.clone();
-        let id = cluster.clone();
-        let mut claim = env
-            .blocking(move || Ok(data_dir::identity::claim(&claiming, &paths, &id)))
-            .await
-            .map_err(|error| StartError::Failed(error.to_string()))??;
-
-        for path in hung {
-            tracing::error!(
-                dir = %path.display(),
-                "the disk of this data directory does not respond; continuing without it"
-            );
-            let dir = DataDir::new(path, Some("its disk did not respond at startup".to_owned()));
-            dir.set_unread(true);
-            claim.dirs.push(dir);
-        }
+        let (claim, states) = claim_directories(&env, &config.data, &cluster).await?;
 
         let listening = listener
             .address()
@@ -177,6 +155,14 @@ impl Daemon {
         let learned_masters = Arc::default();
         let attached = Arc::default();
         let history = Arc::new(claim.history);
+        let disks = Arc::new(Disks::new(
+            store.clone(),
+            Arc::clone(&terms),
+            Arc::clone(&history),
+            cluster.clone(),
+            claim.node,
+            states,
+        ));
 
         let control = ControlStream {
             env,
@@ -188,6 +174,7 @@ impl Daemon {
             info,
             terms,
             history,
+            disks: Arc::clone(&disks),
             awaiting_admission: Arc::clone(&awaiting_admission),
             attached: Arc::clone(&attached),
         };
@@ -196,7 +183,7 @@ impl Daemon {
         let mut stopped = stopping.clone();
         let scrub = async move {
             tokio::select! {
-                _ = join(scrubbed.drop_spares(), scrubbed.scrub(config.scrub_bandwidth.map(dfs_proto::units::ByteSize::get))) => {}
+                _ = join(disks.run(), scrubbed.scrub(config.scrub_bandwidth.map(dfs_proto::units::ByteSize::get))) => {}
                 _ = stopped.wait_for(|stopping| *stopping) => {}
             }
         };
@@ -232,8 +219,16 @@ impl Daemon {
             control,
             stop,
             tasks,
-            _locks: claim.locks,
+            locks: claim.locks,
         })
+    }
+
+    /// Puts those of the settings' data directories into use that have the file `NEW-DISK`.
+    pub async fn add_marked_disks(&mut self, data: &[PathBuf]) {
+        let added = data.iter().map(|path| self.control.disks.add_if_marked(path.clone()));
+        for dir in futures::future::join_all(added).await.into_iter().flatten() {
+            self.locks.add(dir);
+        }
     }
 
     /// Makes a daemon take all appends without the leader's admission, for tests that run no master.
@@ -291,6 +286,61 @@ impl Daemon {
             tracing::warn!("the disk did not finish the last sync within {STOP_SYNC:?}");
         }
     }
+}
+
+/// Takes possession of the data directories that have not been removed.
+async fn claim_directories(
+    env: &Env,
+    data: &[PathBuf],
+    cluster: &str,
+) -> Result<(Claim, DiskStates), StartError> {
+    let DiskProbe { good: mut paths, hung, has_identity } = match data {
+        // Without it there is nothing to serve.
+        [only] => DiskProbe { good: vec![only.clone()], ..DiskProbe::default() },
+        all => data_dir::identity::answering(env, all, HUNG).await,
+    };
+
+    if !hung.is_empty() && !has_identity {
+        // The others would get the number of another daemon.
+        let text = "no responding disk holds this daemon's identity: check the disks of the data directories"
+            .to_owned();
+        return Err(StartError::Failed(text));
+    }
+
+    let claiming = env.clone();
+    let id = cluster.to_owned();
+    let mut claim_all = move || -> Result<_, StartError> {
+        let mut states = DiskStates::read(&*claiming.disk, &paths);
+        states.leave_out_removed(&*claiming.disk, &mut paths);
+        let claim = data_dir::identity::claim(&claiming, &paths, &id)?;
+
+        // A directory may be new, or have been away.
+        let working: Vec<_> = claim.dirs.iter().filter(|dir| !dir.has_failed()).cloned().collect();
+        if states.version > 0
+            && let Err(error) = states.store(&*claiming.disk, &working)
+        {
+            tracing::warn!(%error, "cannot record the states of the disks");
+        }
+        Ok((claim, states))
+    };
+    let (mut claim, states) = env
+        .blocking(move || Ok(claim_all()))
+        .await
+        .map_err(|error| StartError::Failed(error.to_string()))??;
+
+    for path in data.iter().filter(|path| states.removed.contains(*path)) {
+        tracing::info!(dir = %path.display(), "this data directory was removed: take it out of `data`");
+    }
+    for path in hung.into_iter().filter(|path| !states.removed.contains(path)) {
+        tracing::error!(
+            dir = %path.display(),
+            "the disk of this data directory does not respond; continuing without it"
+        );
+        let dir = DataDir::new(path, Some("its disk did not respond at startup".to_owned()));
+        dir.set_unread(true);
+        claim.dirs.push(dir);
+    }
+    Ok((claim, states))
 }
 
 /// This machine's name.

@@ -1,7 +1,7 @@
 //! `dfs-chunkd`: starts the daemon, notifies systemd, and shuts down cleanly on SIGTERM.
 
 use clap::Parser;
-use dfs_chunkd::{Config, Daemon, StartError};
+use dfs_chunkd::{Config, Daemon, SettingsFile, StartError};
 use dfs_env::Env;
 use dfs_env::duration::{self, Unit};
 use dfs_proto::limits::MAINTENANCE_MAX_S;
@@ -83,6 +83,7 @@ fn main() -> ExitCode {
 
 fn run(options: &Options) -> Result<(), StartError> {
     let env = Env::real();
+    let settings = SettingsFile::watch(&options.config);
     let mut config = Config::load(&env, &options.config)
         .map_err(|error| StartError::Usage(format!("{}: {error}", options.config.display())))?;
     config.telemetry = config.telemetry.with_environment().map_err(StartError::Usage)?;
@@ -100,7 +101,8 @@ fn run(options: &Options) -> Result<(), StartError> {
 
     let runtime = dfs_env::runtime::build("dfs-chunkd")
         .map_err(|error| StartError::Failed(format!("cannot start the runtime: {error}")))?;
-    let result = runtime.block_on(serve(env, config, options.maintenance_on_stop.unwrap_or_default()));
+    let result =
+        runtime.block_on(serve(env, config, settings, options.maintenance_on_stop.unwrap_or_default()));
 
     // What must be on the disks is there. A thread that still reads, or waits for a disk that hangs, is not
     // waited for.
@@ -108,15 +110,21 @@ fn run(options: &Options) -> Result<(), StartError> {
     result
 }
 
-async fn serve(env: Env, config: Config, maintenance: Duration) -> Result<(), StartError> {
+async fn serve(
+    env: Env,
+    config: Config,
+    settings: SettingsFile,
+    maintenance: Duration,
+) -> Result<(), StartError> {
     let failed = |error: std::io::Error| StartError::Failed(format!("signals: {error}"));
     let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
     let telemetry = config.telemetry.clone();
-    let mut starting = Daemon::start(env, config);
+    let data = config.data.clone();
+    let mut starting = Daemon::start(env.clone(), config);
     let mut progress_timer = tokio::time::interval(STARTING_EVERY);
 
-    let daemon = loop {
+    let mut daemon = loop {
         tokio::select! {
             started = &mut starting => break started?,
             // With millions of chunks a start takes longer than systemd waits: it would end the daemon again
@@ -133,6 +141,7 @@ async fn serve(env: Env, config: Config, maintenance: Duration) -> Result<(), St
     notify_systemd(&[NotifyState::Ready, NotifyState::Status("serving")]);
 
     tokio::select! {
+        () = settings.add_disks(&env, &mut daemon, data) => {}
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
     }

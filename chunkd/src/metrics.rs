@@ -1,6 +1,8 @@
 //! The metrics of a chunk daemon.
 
 use crate::store::Store;
+use crate::store::dirs::Dirs;
+use dfs_proto::v1::DirState;
 use dfs_telemetry::{Scrape, Source};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -106,5 +108,56 @@ impl Source for Metrics {
             counters.tier_errors.get(),
         );
         scrape.certificate(&self.store.0.env);
+        scrape_directories(scrape, dirs);
     }
+}
+
+fn scrape_directories(scrape: &mut Scrape, dirs: &Dirs) {
+    let all: Vec<_> = dirs.all().map(|dir| (dirs.report(&dir), dir)).collect();
+    let each = |value: fn(&DirState) -> u64| all.iter().map(move |(state, _)| (&state.path, value(state)));
+    scrape.gauges(
+        "chunkd_directory_capacity_bytes",
+        "The size of a disk",
+        "dir",
+        each(|state| state.total_bytes),
+    );
+    scrape.gauges(
+        "chunkd_directory_used_bytes",
+        "The size of the chunk files on a disk",
+        "dir",
+        each(|state| state.used_bytes),
+    );
+    scrape.gauges(
+        "chunkd_directory_free_bytes",
+        "Space for more chunks on a disk",
+        "dir",
+        each(|state| state.free_bytes),
+    );
+    scrape.gauges(
+        "chunkd_directory_failed",
+        "Whether a disk has failed",
+        "dir",
+        each(|state| state.failed.into()),
+    );
+    scrape.gauges(
+        "chunkd_directory_draining",
+        "Whether a disk is draining or drained",
+        "dir",
+        each(|state| state.draining.into()),
+    );
+
+    let errors: Vec<_> = all.iter().map(|(state, _)| (&*state.path, state.errors)).collect();
+    scrape.counters(
+        "chunkd_directory_errors",
+        "The errors of a disk, and its damaged replicas",
+        "dir",
+        &errors,
+    );
+
+    let usage = all.iter().map(|(state, dir)| (&*state.path, dir.reads.usage(), dir.changes.usage()));
+    let calls: Vec<_> =
+        usage.clone().map(|(path, reads, writes)| (path, reads.calls + writes.calls)).collect();
+    let times: Vec<_> = usage.map(|(path, reads, writes)| (path, reads.time + writes.time)).collect();
+    scrape.counters("chunkd_directory_calls", "Completed calls to a disk", "dir", &calls);
+    scrape.times("chunkd_directory_call_seconds", "Time spent in calls to a disk", "dir", &times);
 }

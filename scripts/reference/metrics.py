@@ -39,6 +39,7 @@ SECTIONS = {
 
 LABELS = {
     "cause": "[Why a call waited](../operations/monitor.md#why-a-program-is-slow)",
+    "dir": "A data directory of a chunk daemon",
     "error": "The error, such as `io` or `no_space`",
     "form": "How data is stored, such as `replicas`, `4+2`, `tier cold` or `4+2 and tier cold`",
     "inode": "The inode number of a mirror's target, or of the 100 fullest of the first 10,000 quotas",

@@ -2,6 +2,7 @@
 //! interpret their contents. Every function blocks.
 
 use crate::store::dirs::Dirs;
+use crate::store::durable;
 use dfs_env::disk::{Disk, DiskFile, OpenMode};
 use dfs_proto::storage::backups::PART_BYTES;
 use dfs_proto::v1::{BackupKey, StoredBackup};
@@ -13,6 +14,8 @@ use std::sync::Arc;
 const FOLDER: &str = "backups";
 const BACKUP: &str = "backup";
 const MANIFEST: &str = "manifest";
+/// The extension of a file while it is being moved to another disk.
+const MOVING: &str = "moving";
 
 pub struct BackupFiles<'a> {
     pub disk: &'a dyn Disk,
@@ -45,8 +48,8 @@ fn path_in(dir: &Path, key: BackupKey, extension: &str) -> PathBuf {
 }
 
 impl BackupFiles<'_> {
-    fn usable_dirs(&self) -> impl Iterator<Item = &Path> {
-        self.dirs.all.iter().filter(|dir| dir.failure().is_none()).map(|dir| dir.path.as_path())
+    fn usable_dirs(&self) -> impl Iterator<Item = PathBuf> {
+        self.dirs.all().filter(|dir| dir.failure().is_none()).map(|dir| dir.path.clone())
     }
 
     fn create_folder(&self, dir: &Path) -> io::Result<()> {
@@ -55,9 +58,9 @@ impl BackupFiles<'_> {
     }
 
     /// A backup's file, and its data directory.
-    fn open(&self, key: BackupKey, mode: OpenMode) -> io::Result<(Arc<dyn DiskFile>, &Path)> {
+    fn open(&self, key: BackupKey, mode: OpenMode) -> io::Result<(Arc<dyn DiskFile>, PathBuf)> {
         for dir in self.usable_dirs() {
-            match self.disk.open(&path_in(dir, key, BACKUP), mode) {
+            match self.disk.open(&path_in(&dir, key, BACKUP), mode) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 file => return Ok((file?, dir)),
             }
@@ -68,7 +71,7 @@ impl BackupFiles<'_> {
     pub fn list(&self) -> io::Result<Vec<StoredBackup>> {
         let mut found = BTreeMap::<BackupKey, StoredBackup>::new();
         for dir in self.usable_dirs() {
-            for (key, path) in files_in(self.disk, dir)? {
+            for (key, path) in files_in(self.disk, &dir)? {
                 let stored = found.entry(key).or_default();
                 stored.key = Some(key);
                 match path.extension().and_then(|extension| extension.to_str()) {
@@ -94,7 +97,7 @@ impl BackupFiles<'_> {
         if file.len()? != offset {
             return Err(io::Error::other(format!("its copy of backup {} does not end at {offset}", key.id)));
         }
-        if self.disk.space(dir)?.free_bytes < self.reserve_bytes / 32 + data.len() as u64 {
+        if self.disk.space(&dir)?.free_bytes < self.reserve_bytes / 32 + data.len() as u64 {
             return Err(io::Error::new(io::ErrorKind::StorageFull, format!("{} is full", dir.display())));
         }
 
@@ -113,18 +116,56 @@ impl BackupFiles<'_> {
 
     /// Writes it into every data directory, so that it survives with any of them. One success suffices.
     pub fn put_manifest(&self, key: BackupKey, manifest: &[u8]) -> io::Result<()> {
-        let put = |dir: &Path| {
-            self.create_folder(dir)?;
-            self.disk.replace(&path_in(dir, key, MANIFEST), manifest)
+        let put = |dir: PathBuf| {
+            self.create_folder(&dir)?;
+            self.disk.replace(&path_in(&dir, key, MANIFEST), manifest)
         };
         let result = self.usable_dirs().map(put).reduce(Result::or);
         result.unwrap_or_else(|| Err(io::Error::other("every data directory has failed")))
     }
 
+    /// Moves all files out of a draining directory. A backup that is still being written may fail for that.
+    pub fn move_out_of(&self, dir: &Path) -> io::Result<()> {
+        for (_, path) in files_in(self.disk, dir)? {
+            let target = self.dirs.place(u64::MAX).map_err(|error| io::Error::other(error.message))?;
+            if target.is_draining() {
+                return Err(io::Error::other("no other disk works"));
+            }
+
+            let source = self.disk.open(&path, OpenMode::Read)?;
+            self.dirs.admit(&target, source.len()?).map_err(|error| io::Error::other(error.message))?;
+            self.create_folder(&target.path)?;
+
+            let to = target.path.join(FOLDER).join(path.file_name().unwrap_or_default());
+            let temporary = to.with_extension(MOVING);
+            if let Err(error) = self.copy(&*source, &temporary) {
+                return durable::forget(self.disk, &temporary).and(Err(error));
+            }
+
+            self.disk.rename(&temporary, &to)?;
+            durable::sync_name(self.disk, &to)?;
+            durable::remove(self.disk, &path)?;
+        }
+        Ok(())
+    }
+
+    fn copy(&self, source: &dyn DiskFile, to: &Path) -> io::Result<()> {
+        durable::forget(self.disk, to)?;
+        let copy = self.disk.open(to, OpenMode::CreateNew)?;
+
+        let mut part = vec![0; PART_BYTES];
+        let mut offset = 0;
+        while let count @ 1.. = source.read_at(&mut part, offset)? {
+            copy.write_all_at(&part[..count], offset)?;
+            offset += count as u64;
+        }
+        copy.sync_data()
+    }
+
     /// It needs no sync: the leader deletes a file again that returns after a crash.
     pub fn delete(&self, key: BackupKey) -> io::Result<()> {
         for dir in self.usable_dirs() {
-            for (_, path) in files_in(self.disk, dir)?.iter().filter(|(found, _)| *found == key) {
+            for (_, path) in files_in(self.disk, &dir)?.iter().filter(|(found, _)| *found == key) {
                 self.disk.remove(path)?;
             }
         }

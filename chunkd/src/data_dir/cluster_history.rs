@@ -41,7 +41,8 @@ pub struct History {
     env: Env,
     /// No other lock is held with it.
     current: Mutex<Option<Record>>,
-    files: Vec<Arc<HistoryFile>>,
+    /// A leaf lock.
+    files: Mutex<Vec<Arc<HistoryFile>>>,
 }
 
 /// `HISTORY` of one data directory.
@@ -52,6 +53,13 @@ struct HistoryFile {
     stored: Mutex<(Option<Record>, Duration)>,
     /// Held by the thread that writes.
     writing: Arc<Semaphore>,
+}
+
+impl HistoryFile {
+    fn new(dir: &Arc<DataDir>, stored: Option<Record>) -> Arc<Self> {
+        let stored = Mutex::new((stored, Duration::ZERO));
+        Arc::new(Self { dir: Arc::clone(dir), stored, writing: Arc::new(Semaphore::new(1)) })
+    }
 }
 
 impl History {
@@ -81,12 +89,33 @@ impl History {
                 (_, None) => {}
             }
 
-            let stored = Mutex::new((stored, Duration::ZERO));
-            let writing = Arc::new(Semaphore::new(1));
-            files.push(Arc::new(HistoryFile { dir: Arc::clone(dir), stored, writing }));
+            files.push(HistoryFile::new(dir, stored));
         }
 
-        Ok(Self { env, current: Mutex::new(current.map(|(record, _)| record)), files })
+        Ok(Self { env, current: Mutex::new(current.map(|(record, _)| record)), files: Mutex::new(files) })
+    }
+
+    /// Adds a directory, which gets the record with the next [`History::store`]. Blocks.
+    ///
+    /// # Errors
+    /// Usage: it has recorded another history.
+    pub fn add(&self, dir: &Arc<DataDir>) -> Result<(), StartError> {
+        let stored = read(&*self.env.disk, dir);
+        if let Some(other) = stored.as_ref().filter(|record| record.history != self.identity()) {
+            return Err(StartError::Usage(format!(
+                "it belongs to another cluster history, {}",
+                other.history
+            )));
+        }
+
+        let mut files = self.files.lock();
+        files.retain(|old| old.dir.path != dir.path);
+        files.push(HistoryFile::new(dir, stored));
+        Ok(())
+    }
+
+    pub fn remove(&self, path: &Path) {
+        self.files.lock().retain(|file| file.dir.path != path);
     }
 
     /// The identity of the recorded history; empty before the first adoption.
@@ -206,7 +235,8 @@ impl History {
                 drop(writing);
             }))
         };
-        self.files.iter().filter_map(begin).collect()
+        let files = self.files.lock().clone();
+        files.iter().filter_map(begin).collect()
     }
 }
 

@@ -2,11 +2,12 @@
 //!
 //! The file `DIRECTORIES` in each of them lists the paths that the daemon has used. An empty directory at a
 //! listed path is a mount point without its disk, or a new disk. The daemon cannot distinguish them, so it
-//! leaves the directory out of use until the operator creates the file `NEW-DISK` in it.
+//! leaves the directory out of use until the operator or `dfs disk add` creates the file `NEW-DISK` in it.
 
 use crate::store::dirs::DataDir;
 use crate::store::durable;
 use dfs_env::disk::Disk;
+use dfs_proto::storage::NEW_DISK;
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::io;
@@ -16,7 +17,6 @@ use std::sync::Arc;
 
 /// The name of the list in a data directory: one path a line.
 pub const FILE: &str = "DIRECTORIES";
-const NEW_DISK: &str = "NEW-DISK";
 
 /// The paths that a daemon has used as data directories.
 #[derive(Default)]
@@ -33,12 +33,10 @@ impl DirectoryList {
 
     /// Why a directory without an identity must not be initialised, if it must not.
     pub fn refusal_reason(&self, disk: &dyn Disk, dir: &Path) -> Option<String> {
-        let marker = dir.join(NEW_DISK);
-        (self.0.contains(dir) && disk.read(&marker).is_err()).then(|| {
+        (self.0.contains(dir) && disk.read(&dir.join(NEW_DISK)).is_err()).then(|| {
             format!(
-                "it was in use and is now empty: mount its disk and restart the daemon; \
-                 if the disk was replaced, create the file {} first",
-                marker.display()
+                "it was in use and is now empty: mount its disk, or a new one, and run `dfs disk add {}`",
+                dir.display()
             )
         })
     }

@@ -4,11 +4,16 @@
 //! The chunks cannot be kept: another history gives their numbers to other data.
 
 use super::identity::{self, StartError};
-use super::{backup_files, cluster_history, directory_list};
+use super::{backup_files, cluster_history, directory_list, disk_states};
+use crate::store::durable;
 use dfs_env::disk::Disk;
 use dfs_proto::access::REVOCATIONS_FILE;
 use std::io;
 use std::path::{Path, PathBuf};
+
+/// In the order of their removal.
+const METADATA_FILES: [&str; 6] =
+    ["TERM", REVOCATIONS_FILE, directory_list::FILE, disk_states::FILE, cluster_history::FILE, "IDENTITY"];
 
 /// Erases the data directories of the daemon `node`; the number of chunk files deleted. May be repeated after
 /// a failure. Blocks.
@@ -50,13 +55,23 @@ pub fn erase(disk: &dyn Disk, paths: &[PathBuf], node: u64) -> Result<u64, Start
         backup_files::erase(disk, path).map_err(|error| failed(path, error))?;
         deleted += delete_chunks(disk, path).map_err(|error| failed(path, error))?;
     }
-    for name in ["TERM", REVOCATIONS_FILE, directory_list::FILE, cluster_history::FILE, "IDENTITY"] {
+    for name in METADATA_FILES {
         for (path, _) in &owned {
-            let removed = missing_is_fine(disk.remove(&path.join(name)));
-            removed.and_then(|()| disk.sync_dir(path)).map_err(|error| failed(path, error))?;
+            durable::remove(disk, &path.join(name)).map_err(|error| failed(path, error))?;
         }
     }
     Ok(deleted)
+}
+
+/// Takes an empty directory from its daemon. An empty `DISKS` stays, so that no start takes it for a new disk.
+/// Blocks.
+///
+/// # Errors
+/// What its disk says.
+pub fn disown(disk: &dyn Disk, path: &Path) -> io::Result<()> {
+    durable::replace(disk, &path.join(disk_states::FILE), b"")?;
+    let mut others = METADATA_FILES.into_iter().filter(|name| *name != disk_states::FILE);
+    others.try_for_each(|name| durable::remove(disk, &path.join(name)))
 }
 
 fn delete_chunks(disk: &dyn Disk, path: &Path) -> io::Result<u64> {

@@ -3,11 +3,13 @@
 
 use super::cluster_history::History;
 use super::directory_list::DirectoryList;
+use super::disk_states;
 use super::term_fence::TermFence;
 use crate::store::dirs::DataDir;
 use crate::store::durable;
 use dfs_env::Env;
 use dfs_env::disk::Disk;
+use dfs_proto::storage::NEW_DISK;
 use serde::{Deserialize, Serialize};
 use std::any::Any;
 use std::io;
@@ -51,6 +53,12 @@ pub struct Claim {
 
 /// Dropping it frees the directories for another daemon.
 pub struct Locks(Vec<Arc<DataDir>>);
+
+impl Locks {
+    pub fn add(&mut self, dir: Arc<DataDir>) {
+        self.0.push(dir);
+    }
+}
 
 impl Drop for Locks {
     fn drop(&mut self) {
@@ -167,6 +175,34 @@ pub fn claim(env: &Env, paths: &[PathBuf], cluster: &str) -> Result<Claim, Start
     Ok(Claim { node, locks: Locks(dirs.clone()), dirs, terms, history })
 }
 
+/// Takes possession of a further directory for a running daemon. True: it had the identity already, and so may
+/// hold chunks. Blocks.
+///
+/// # Errors
+/// As [`claim`].
+pub fn claim_further(
+    disk: &dyn Disk,
+    path: &Path,
+    cluster: &str,
+    node: u64,
+) -> Result<(Arc<DataDir>, bool), StartError> {
+    let mut lock = None;
+    let seen = inspect(disk, path, cluster, &mut lock)?;
+    let prepared = match &seen {
+        Seen::Failed(cause) => return Err(StartError::Failed(cause.clone())),
+        Seen::Ours(other) if *other != node => {
+            return Err(StartError::Usage(format!("it belongs to chunk daemon {other:016x}")));
+        }
+        Seen::Ours(_) => durable::make_chunk_dirs(disk, path),
+        Seen::New => initialize(disk, path, cluster, node),
+    };
+    prepared.map_err(|error| StartError::Failed(error.to_string()))?;
+
+    let dir = DataDir::new(path.to_owned(), None);
+    *dir.lock.lock() = lock;
+    Ok((dir, matches!(seen, Seen::Ours(_))))
+}
+
 /// The daemon that a directory belongs to, whatever its cluster; None if it has no identity. Blocks.
 ///
 /// # Errors
@@ -258,19 +294,38 @@ fn inspect(
 
 /// A directory without an identity must not hold chunks: whose would they be?
 fn inspect_new(disk: &dyn Disk, path: &Path) -> Result<Seen, StartError> {
-    for byte in 0..=255_u8 {
-        let folder = path.join("chunks").join(format!("{byte:02x}"));
-        match disk.list(&folder) {
-            Ok(found) if found.is_empty() => {}
-            Ok(_) => {
-                let text = format!("{} holds chunks, but its IDENTITY is missing", path.display());
-                return Err(StartError::Usage(text));
-            }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Ok(Seen::Failed(error.to_string())),
+    match first_chunk_file(disk, path) {
+        Ok(None) => {}
+        Ok(Some(_)) => {
+            let text = format!("{} holds chunks, but its IDENTITY is missing", path.display());
+            return Err(StartError::Usage(text));
         }
+        Err(error) => return Ok(Seen::Failed(error.to_string())),
+    }
+
+    // While the other disks are not mounted, it would become the disk of a new daemon.
+    let has = |name: &str| disk.read(&path.join(name)).is_ok();
+    if has(disk_states::FILE) && !has(NEW_DISK) {
+        let remedy = format!("run `dfs disk add`, or create the file {NEW_DISK} in it");
+        return Ok(Seen::Failed(format!("it was removed from a chunk daemon: {remedy}")));
     }
     Ok(Seen::New)
+}
+
+/// Any file among the chunks of a data directory. Blocks.
+///
+/// # Errors
+/// What its disk says.
+pub fn first_chunk_file(disk: &dyn Disk, path: &Path) -> io::Result<Option<PathBuf>> {
+    for byte in 0..=255_u8 {
+        match disk.list(&path.join("chunks").join(format!("{byte:02x}"))) {
+            Ok(found) if found.is_empty() => {}
+            Ok(found) => return Ok(found.into_iter().next()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(None)
 }
 
 /// The directories for chunks first, the identity last: with it the directory is complete.

@@ -4,6 +4,7 @@
 pub mod backup_files;
 pub mod cluster_history;
 pub mod directory_list;
+pub mod disk_states;
 pub mod erase;
 pub mod identity;
 pub mod term_fence;

@@ -25,7 +25,7 @@ use dfs_proto::error::ErrorCode;
 use dfs_proto::{FsError, FsResult};
 use parking_lot::Mutex;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -42,7 +42,8 @@ const PATIENCE: Duration = Duration::from_millis(PATIENCE_MS);
 /// The highest term seen.
 pub struct TermFence {
     env: Env,
-    files: Vec<Arc<TermFile>>,
+    /// A leaf lock.
+    files: Mutex<Vec<Arc<TermFile>>>,
     highest: Mutex<u64>,
 }
 
@@ -75,7 +76,31 @@ impl TermFence {
             }
             files.push(Arc::new(file));
         }
-        Self { env, files, highest: Mutex::new(highest) }
+        Self { env, files: Mutex::new(files), highest: Mutex::new(highest) }
+    }
+
+    /// Gives a further directory the highest term, and every later one. Blocks.
+    ///
+    /// # Errors
+    /// What its disk says.
+    pub fn add(&self, dir: &Arc<DataDir>) -> io::Result<()> {
+        let file = TermFile::new(Arc::clone(dir));
+        let stored = file.open(&*self.env.disk)?;
+        let highest = self.highest();
+        if stored < highest {
+            file.write(&*self.env.disk, highest)?;
+        }
+
+        let _is_stale = self.observe(stored);
+        let mut files = self.files.lock();
+        files.retain(|old| old.dir.path != dir.path);
+        files.push(Arc::new(file));
+        Ok(())
+    }
+
+    /// Stops using a directory, whose copy of the term no longer counts.
+    pub fn remove(&self, path: &Path) {
+        self.files.lock().retain(|file| file.dir.path != path);
     }
 
     /// The highest term seen; 0: none.
@@ -112,13 +137,14 @@ impl TermFence {
     /// says.
     pub async fn keep(&self, term: u64) -> FsResult<()> {
         self.observe(term)?;
-        let is_kept = || self.files.iter().any(|file| file.kept() >= term);
+        let files = self.files.lock().clone();
+        let is_kept = || files.iter().any(|file| file.kept() >= term);
         // One disk is enough: others that stand still get it when they go on.
         let lacks = |file: &&Arc<TermFile>| {
             let is_awaited = !is_kept() || file.dir.changes.stalled_for() < PATIENCE;
             file.kept() < term && file.dir.failure().is_none() && is_awaited
         };
-        let lacking: Vec<_> = self.files.iter().filter(lacks).cloned().collect();
+        let lacking: Vec<_> = files.iter().filter(lacks).cloned().collect();
 
         if !lacking.is_empty() {
             let writes = lacking.into_iter().map(|file| file.raise(self.env.clone(), term));

@@ -85,7 +85,7 @@ impl BackupStoreService {
         let Context { env, store, .. } = &*self.context;
         let is_known = store.found(chunk).is_some_and(|found| !found.damaged && found.length >= length);
 
-        let dirs = store.0.dirs.all.iter().filter(|dir| !dir.hangs());
+        let dirs = store.0.dirs.all().filter(|dir| !dir.hangs());
         let mut files = dirs.filter_map(|dir| env.disk.open(&dir.chunk_path(chunk), OpenMode::Read).ok());
         is_known && files.any(|file| file.len().is_ok_and(|bytes| bytes >= length))
     }

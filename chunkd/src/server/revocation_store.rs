@@ -45,7 +45,7 @@ impl RevocationStoreService {
             let _turn = turn;
             let mut results = Vec::new();
             let mut failure = io::Error::other("every data directory has failed");
-            for dir in context.store.0.dirs.all.iter().filter(|dir| dir.failure().is_none()) {
+            for dir in context.store.0.dirs.all().filter(|dir| dir.failure().is_none()) {
                 match action(&*context.env.disk, &dir.path.join(REVOCATIONS_FILE)) {
                     Ok(result) => results.push(result),
                     Err(error) => failure = error,

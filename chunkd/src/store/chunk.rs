@@ -362,6 +362,7 @@ impl Chunk {
             }
 
             if !std::mem::replace(&mut state.corruption_found, true) {
+                state.place.iter().for_each(|(dir, _)| dir.errors.add(1));
                 drop(state);
                 self.shared.note(self.id);
             }

@@ -67,7 +67,7 @@ impl Chunk {
     /// A missing chunk may be in a directory that has not been scanned. Reporting it as absent would make the
     /// leader discard data that exists.
     fn refuse_if_elsewhere(&self) -> FsResult<()> {
-        let Some(dir) = self.shared.dirs.all.iter().find(|dir| dir.is_unread()) else { return Ok(()) };
+        let Some(dir) = self.shared.dirs.all().find(|dir| dir.is_unread()) else { return Ok(()) };
         // Who hears that it takes too long asks again at once: not for as long as a disk hangs.
         let code = if dir.failure().is_some() { ErrorCode::ErrorIo } else { ErrorCode::ErrorTimedOut };
         Err(self.error(code, format_args!("the files in {} have not been scanned", dir.path.display())))
@@ -278,7 +278,9 @@ impl Chunk {
         let Some((dir, path)) = &state.place else { return Ok(()) };
         let _call = dir.changes.begin();
         let _unlinking = self.unlinking.lock();
-        durable::remove(&*self.shared.env.disk, path).map_err(|error| failed("removing", path, error))?;
+        if !dir.is_detached() {
+            durable::remove(&*self.shared.env.disk, path).map_err(|error| failed("removing", path, error))?;
+        }
         dir.account(0, state.file_bytes);
 
         let gone = Self::absent(self.id, Arc::clone(&self.shared)).snapshot();

@@ -40,7 +40,9 @@ impl Chunk {
 
     /// Takes in another file of this chunk, which is used if it is the better one.
     pub(super) fn adopt_duplicate(&self, other: Arc<Self>) -> CommandOutcome {
-        if self.phase() == Phase::Absent || other.rank() > self.rank() {
+        let has_failed = |chunk: &Self| chunk.dir().is_some_and(|dir| dir.has_failed());
+        let is_better = (other.rank(), !has_failed(&other)) > (self.rank(), !has_failed(self));
+        if self.phase() == Phase::Absent || is_better {
             // A sync of one file must not be credited to the other.
             let _sync_guard = self.syncing.lock();
             let mut here = self.state.lock();
@@ -134,7 +136,7 @@ impl Store {
     pub async fn drop_spares(&self) {
         loop {
             let chunks: Vec<ChunkId> = self.0.spares.lock().keys().copied().collect();
-            let may_find_more = || self.0.dirs.all.iter().any(|dir| dir.is_unread() && !dir.has_failed());
+            let may_find_more = || self.0.dirs.all().any(|dir| dir.is_unread() && !dir.has_failed());
             if chunks.is_empty() && !may_find_more() {
                 return;
             }

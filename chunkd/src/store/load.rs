@@ -5,6 +5,7 @@ use super::dirs::DataDir;
 use super::disk_watchdog::{DiskWatchdog, Usage};
 use dfs_proto::v1::DiskLoad;
 use dfs_telemetry::Counter;
+use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -35,7 +36,7 @@ impl Store {
         let sum = |of: fn(&DataDir) -> &DiskWatchdog| {
             let add =
                 |sum: Usage, one: Usage| Usage { calls: sum.calls + one.calls, time: sum.time + one.time };
-            self.0.dirs.all.iter().map(|dir| of(dir).usage()).fold(Usage::default(), add)
+            self.0.dirs.all().map(|dir| of(&dir).usage()).fold(Usage::default(), add)
         };
         [sum(|dir| &dir.reads), sum(|dir| &dir.changes)]
     }
@@ -51,9 +52,13 @@ struct Average {
 }
 
 impl Average {
+    fn since(last: (Usage, u64)) -> Self {
+        Self { last, ..Self::default() }
+    }
+
     fn advance(&mut self, (usage, bytes): (Usage, u64), passed: Duration) {
         let (before, bytes_before) = std::mem::replace(&mut self.last, (usage, bytes));
-        self.calls = self.calls * kept_after(passed) + (usage.calls - before.calls) as f64;
+        self.calls = self.calls * kept_after(passed) + usage.calls.saturating_sub(before.calls) as f64;
         self.time = self.time.mul_f64(kept_after(passed)) + usage.time.saturating_sub(before.time);
         self.bytes_per_second = (bytes - bytes_before).saturating_mul(1_000_000) / micros(passed).max(1);
     }
@@ -83,12 +88,36 @@ pub struct LoadMeter {
     /// The time that the averages cover, weighted as they are.
     window: Duration,
     averages: [Average; 2],
+    /// Those of each directory.
+    of_dirs: Vec<(Arc<DataDir>, [Average; 2])>,
 }
 
 impl LoadMeter {
     pub fn new(store: &Store) -> Self {
-        let averages = totals(store).map(|last| Average { last, ..Average::default() });
-        Self { read_at: Instant::now(), window: Duration::from_secs(1), averages }
+        let averages = totals(store).map(Average::since);
+        Self { read_at: Instant::now(), window: Duration::from_secs(1), averages, of_dirs: Vec::new() }
+    }
+
+    /// The recent latency of a directory's reads and writes, in microseconds.
+    pub fn latencies(&self, dir: &Arc<DataDir>) -> [Option<u64>; 2] {
+        let found = self.of_dirs.iter().find(|(other, _)| Arc::ptr_eq(other, dir));
+        found.map_or([None; 2], |(_, averages)| averages.each_ref().map(Average::latency))
+    }
+
+    fn advance_dirs(&mut self, store: &Store, passed: Duration) {
+        self.of_dirs.retain(|(dir, _)| !dir.is_detached());
+        for dir in store.0.dirs.all() {
+            let totals = [(dir.reads.usage(), 0), (dir.changes.usage(), 0)];
+            let Some((_, averages)) = self.of_dirs.iter_mut().find(|(other, _)| Arc::ptr_eq(other, &dir))
+            else {
+                self.of_dirs.push((dir, totals.map(Average::since)));
+                continue;
+            };
+
+            for (average, totals) in averages.iter_mut().zip(totals) {
+                average.advance(totals, passed);
+            }
+        }
     }
 
     pub fn read(&mut self, store: &Store) -> DiskLoad {
@@ -98,8 +127,10 @@ impl LoadMeter {
             average.advance(totals, passed);
         }
 
+        self.advance_dirs(store, passed);
+
         let [reads, writes] = &self.averages;
-        let disks = store.0.dirs.all.len() as u64;
+        let disks = store.0.dirs.all().len() as u64;
         DiskLoad {
             read_micros: reads.latency(),
             write_micros: writes.latency(),

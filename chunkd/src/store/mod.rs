@@ -33,7 +33,7 @@ use queue::{ChunkCommand, Job};
 use recovery::{Found, Opened};
 use staged_replica::{STAGED_SUFFIX, StagedReplica};
 use std::collections::hash_map::Entry;
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -62,8 +62,10 @@ pub struct StoreContext {
     /// Chunks for the next report to the master, such as those found corrupt.
     unreported: Mutex<BTreeSet<ChunkId>>,
     found: Notify,
-    /// The chunks of which a copy is being made.
-    drafts: Mutex<HashSet<ChunkId>>,
+    /// A directory with chunks has come or gone.
+    reports_outdated: Notify,
+    /// The chunks of which a copy is being made, and where.
+    drafts: Mutex<HashMap<ChunkId, Arc<DataDir>>>,
     /// Other files of chunks, in directories where they are not used.
     spares: Mutex<HashMap<ChunkId, Vec<Arc<Chunk>>>>,
     /// The start is over: a file that is found from here on is taken in by the queue of its chunk.
@@ -101,6 +103,7 @@ impl Store {
             generations: AtomicU64::new(0),
             unreported: Mutex::default(),
             found: Notify::new(),
+            reports_outdated: Notify::new(),
             drafts: Mutex::default(),
             spares: Mutex::default(),
             serves: AtomicBool::new(false),
@@ -124,8 +127,8 @@ impl Store {
 
     /// Scans all directories. Once one can be served, the start does not wait for stalled disks.
     async fn read_dirs(&self) {
-        let good = self.0.dirs.all.iter().filter(|dir| dir.failure().is_none());
-        let reads: Vec<_> = good.map(|dir| Arc::clone(&self.0).read_dir(Arc::clone(dir))).collect();
+        let good = self.0.dirs.all().filter(|dir| dir.failure().is_none());
+        let reads: Vec<_> = good.map(|dir| Arc::clone(&self.0).read_dir(dir)).collect();
         let mut reading = Box::pin(futures::future::join_all(reads));
         while tokio::time::timeout(self.patience(), reading.as_mut()).await.is_err() {
             let late = self.0.dirs.late();
@@ -147,10 +150,9 @@ impl Store {
     /// Refreshes the free space of the file systems. Does not wait for a stalled one, or query it again
     /// before it responds.
     pub async fn refresh(&self) {
-        let asked = self.0.dirs.all.iter().filter_map(|dir| {
+        let asked = self.0.dirs.all().filter_map(|dir| {
             let permit = Arc::clone(&dir.space_query).try_acquire_owned().ok()?;
             let shared = Arc::clone(&self.0);
-            let dir = Arc::clone(dir);
             let env = self.0.env.clone();
             let ask = move || {
                 shared.dirs.refresh_space(&dir);
@@ -174,7 +176,7 @@ impl Store {
     /// Closes the files on failed disks, so that those can be unmounted. A later request may open one again.
     pub fn close_failed_disks(&self) {
         // The last locks stay, or a second daemon or `--erase` could take the directories of this one.
-        let (failed, sound): (Vec<_>, Vec<_>) = self.0.dirs.all.iter().partition(|dir| dir.has_failed());
+        let (failed, sound): (Vec<_>, Vec<_>) = self.0.dirs.all().partition(|dir| dir.has_failed());
         if !sound.is_empty() {
             for dir in failed {
                 drop(dir.lock.lock().take());
@@ -182,11 +184,13 @@ impl Store {
         }
 
         let is_due =
-            |dir: &&Arc<DataDir>| dir.has_failed() && dir.has_open_files.swap(false, Ordering::AcqRel);
-        if self.0.dirs.all.iter().filter(is_due).count() == 0 {
-            return;
+            |dir: &Arc<DataDir>| dir.has_failed() && dir.has_open_files.swap(false, Ordering::AcqRel);
+        if self.0.dirs.all().filter(is_due).count() > 0 {
+            self.close_files_on_failed_disks();
         }
+    }
 
+    fn close_files_on_failed_disks(&self) {
         for id in self.0.cache.open_files() {
             if self.dir_of(id.0).is_none_or(|dir| dir.has_failed()) {
                 self.0.cache.forget(id);
@@ -224,9 +228,9 @@ impl Store {
             }
             let here = dir.clone().or_else(|| self.dir_of(id));
             // A file that is not there yet may be made in any of them.
-            let concerned = |dir: &&Arc<DataDir>| here.as_ref().is_none_or(|here| Arc::ptr_eq(here, dir));
-            let mut dirs = self.0.dirs.all.iter().filter(concerned);
-            if dirs.any(|dir| pace(dir).stalled_for() >= self.patience()) {
+            let concerned = |dir: &Arc<DataDir>| here.as_ref().is_none_or(|here| Arc::ptr_eq(here, dir));
+            let mut dirs = self.0.dirs.all().filter(concerned);
+            if dirs.any(|dir| pace(&dir).stalled_for() >= self.patience()) {
                 return Err(self.stalled_error(id, here.as_ref()));
             }
         }
@@ -415,7 +419,7 @@ impl Store {
     /// Where the files are, for who reads them on this machine. A directory that has failed is not named.
     #[must_use]
     pub fn files(&self) -> v1::Files {
-        let good = self.0.dirs.all.iter().filter(|dir| dir.failure().is_none());
+        let good = self.0.dirs.all().filter(|dir| dir.failure().is_none());
         // A relative path is valid only in this process.
         let paths = good.filter_map(|dir| std::path::absolute(&dir.path).ok());
         v1::Files {
@@ -434,7 +438,7 @@ impl Store {
     /// The data directories that have not failed.
     #[must_use]
     pub fn disk_count(&self) -> usize {
-        self.0.dirs.all.iter().filter(|dir| !dir.has_failed()).count()
+        self.0.dirs.all().filter(|dir| !dir.has_failed()).count()
     }
 
     /// A client is being served.

@@ -9,6 +9,7 @@ use super::append::NewRecord;
 use super::chunk::{Chunk, Phase};
 use super::commands::CommandOutcome;
 use super::dirs::DataDir;
+use super::dirs::moves::Move;
 use super::disk_watchdog;
 use super::durable::WriteProgress;
 use super::staged_replica::StagedReplica;
@@ -41,12 +42,16 @@ pub enum ChunkCommand {
     Delete,
     /// Put this finished copy in its place.
     Install(Box<StagedReplica>),
+    /// The same for a copy of its own file on another disk.
+    Move(Box<Move>),
     /// Use this file of it, too, that a disk had which stood still at the start.
     TakeIn(Arc<Chunk>),
     /// Remove what is left of it in other directories.
     DropSpares,
     /// Close its file, whose disk has failed.
     Close,
+    /// Forget its files in directories that were removed or replaced.
+    ForgetDetached,
 }
 
 impl ChunkCommand {
@@ -54,6 +59,7 @@ impl ChunkCommand {
     pub(super) fn dir(&self) -> Option<Arc<DataDir>> {
         match self {
             Self::Install(draft) => Some(draft.dir()),
+            Self::Move(copied) => Some(copied.target()),
             _ => None,
         }
     }
@@ -114,9 +120,11 @@ impl Chunk {
                         ChunkCommand::Seal { epoch, length } => chunk.seal(epoch, length),
                         ChunkCommand::Delete => chunk.delete().and_then(|()| chunk.drop_spares()),
                         ChunkCommand::Install(draft) => chunk.install(*draft),
+                        ChunkCommand::Move(copied) => chunk.complete_move(*copied),
                         ChunkCommand::TakeIn(other) => Ok(chunk.adopt_duplicate(other)),
                         ChunkCommand::DropSpares => chunk.drop_spares(),
                         ChunkCommand::Close => Ok(chunk.close()),
+                        ChunkCommand::ForgetDetached => chunk.forget_detached(),
                     };
 
                     let result = self.change(dir, change).await;

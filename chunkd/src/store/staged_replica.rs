@@ -62,16 +62,33 @@ impl StoreContext {
         // In the chunk's current directory, a rename replaces it atomically. Both files exist until then; if
         // they do not fit, another directory may have space.
         let here = self.chunks.lock().get(&id).and_then(|chunk| chunk.snapshot().place);
-        let may = |dir: &DataDir| dir.failure().is_none() && self.dirs.admit(dir, length).is_ok();
+        let may = |dir: &DataDir| {
+            dir.failure().is_none() && !dir.is_draining() && self.dirs.admit(dir, length).is_ok()
+        };
         let dir = match here.filter(|(dir, _)| may(dir)) {
             Some((dir, _)) => dir,
             None => self.dirs.place(length)?,
         };
+        self.draft_in(dir, id, epoch, capacity, length)
+    }
+
+    /// As [`Self::draft`], in this directory.
+    pub(super) fn draft_in(
+        self: &Arc<Self>,
+        dir: Arc<DataDir>,
+        id: ChunkId,
+        epoch: Epoch,
+        capacity: ByteLen,
+        length: u64,
+    ) -> FsResult<StagedReplica> {
         self.dirs.admit_for(id, &dir, length)?;
 
-        if !self.drafts.lock().insert(id) {
+        let mut drafts = self.drafts.lock();
+        if drafts.contains_key(&id) {
             return Err(FsError::new(ErrorCode::ErrorBusy, format!("chunk {id}: it is being copied here")));
         }
+        drafts.insert(id, Arc::clone(&dir));
+        drop(drafts);
 
         let path = dir.chunk_path(id).with_extension(STAGED_SUFFIX);
         let header = FileHeader { chunk: id, epoch, capacity, cluster: self.cluster, sealed: false };
@@ -114,6 +131,11 @@ impl StagedReplica {
     /// Where it is made.
     pub(super) fn dir(&self) -> Arc<DataDir> {
         Arc::clone(&self.dir)
+    }
+
+    /// The digest of the records that are here.
+    pub(super) fn digest(&self) -> u32 {
+        self.digest
     }
 
     /// Payload bytes that are here: where the next record begins.
@@ -348,7 +370,8 @@ impl Chunk {
 
         // Not before: a power cut must leave one of the two. A disk that hangs is not waited for: the next
         // start finds both.
-        let elsewhere = |(dir, there): &&(Arc<DataDir>, PathBuf)| *there != path && !dir.hangs();
+        let elsewhere =
+            |(dir, there): &&(Arc<DataDir>, PathBuf)| *there != path && !dir.hangs() && !dir.is_detached();
         if let Some((_, there)) = old.place.as_ref().filter(elsewhere)
             && let Err(error) = durable::remove(disk, there)
         {

@@ -166,6 +166,7 @@ fn carry_out(memory: &mut Memory, order: Order) -> OrderDone {
             unreachable!("no test here sets such a policy")
         }
         order::Op::Headroom(_) => unreachable!("this daemon reports no headroom"),
+        order::Op::Disk(_) => unreachable!("this daemon reports no disks"),
         order::Op::Fence(fence) => {
             done.epoch = fence.epoch;
             done.length = memory.lengths.get(&fence.chunk).copied().unwrap_or(0);

@@ -3,6 +3,7 @@
 
 pub mod alerts;
 pub mod chain;
+mod disks;
 pub mod health;
 mod names;
 mod overview;

@@ -11,5 +11,9 @@ mod tier;
 pub use form::{ALIGNMENT, CODES, FRAGMENTS_MAX, add_usage};
 pub use tier::{BACKUPS_KEPT_MAX, TIERS_MAX, check_tier_name};
 
+/// The file that asks a chunk daemon to use a data directory. The daemon removes it, or writes into it why it
+/// cannot.
+pub const NEW_DISK: &str = "NEW-DISK";
+
 /// The feature's name in messages.
 pub const FEATURE: &str = "erasure coding or a cloud tier";

@@ -116,7 +116,7 @@ async fn a_disk_that_hangs_during_the_startup_scan_is_used_when_it_resumes() {
 #[tokio::test]
 async fn a_fence_of_what_may_be_on_a_disk_that_hangs_for_good_is_refused_for_good() {
     let store = open(&TestDisk::default()).await;
-    let dir = Arc::clone(&store.0.dirs.all[0]);
+    let dir = store.0.dirs.all().next().expect("a directory");
     dir.set_unread(true);
     tokio::time::pause();
     let hanging = dir.reads.begin();

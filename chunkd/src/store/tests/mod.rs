@@ -426,7 +426,8 @@ async fn a_failed_directory_is_left_and_the_others_go_on() {
     *disk.faults.write_below.lock() = Some(("/b".into(), std::io::ErrorKind::Other));
     build(&store, &[10], true).await;
     assert!(disk.content(&path()).is_some(), "the chunk went to /a");
-    let failed: Vec<bool> = store.0.dirs.report().iter().map(|dir| dir.failed).collect();
+    let failed: Vec<bool> =
+        store.0.dirs.all().map(|dir| store.0.dirs.report(&dir)).map(|dir| dir.failed).collect();
     assert_eq!(failed, [false, true]);
     *disk.faults.write_below.lock() = Some(("/".into(), std::io::ErrorKind::Other));
     assert_eq!(code(add(&store, 1, 10, 10, true).await), ErrorCode::ErrorIo);
@@ -631,7 +632,7 @@ async fn foreign_files_are_not_modified() {
     // Nor is it overwritten, and it is no fault of the directory.
     let taken = store.append(ChunkId(1), record(1, 0, payload(0, 10)), false).await;
     assert_eq!(code(taken), ErrorCode::ErrorIo);
-    assert!(!store.0.dirs.report()[0].failed);
+    assert!(!store.0.dirs.all().any(|dir| dir.failure().is_some()));
     assert_eq!(disk.content(&dir.chunk_path(ChunkId(1))), Some(bytes.clone()));
 
     // A file that was being created when the power went holds nothing and goes.

@@ -218,7 +218,7 @@ async fn a_copy_leaves_a_directory_that_has_failed_or_is_full() {
         copy(&from, &to, 300).await.expect("copied");
 
         let there = disk.files().remove(0);
-        let left = to.0.dirs.all.iter().find(|dir| there.starts_with(&dir.path)).expect("one of them");
+        let left = to.0.dirs.all().find(|dir| there.starts_with(&dir.path)).expect("one of them");
         if is_full {
             left.account(1 << 40, 0);
         } else {
@@ -284,7 +284,7 @@ proptest! {
             if old && failed {
                 // The copy goes to the other directory.
                 let there = disk.files().remove(0);
-                let all = &store.0.dirs.all;
+                let all: Vec<_> = store.0.dirs.all().collect();
                 let holder = all.iter().find(|dir| there.starts_with(&dir.path)).expect("one of them");
 holder.fail(&ErrorCode::ErrorIo.into());
             }

@@ -1,11 +1,16 @@
 //! Data directories: chunk file placement, free space accounting and failed disks.
 
+mod membership;
+pub mod moves;
+
 use super::disk_watchdog::{DiskWatchdog, HUNG};
 use super::durable;
+use dfs_env::disk::Space;
 use dfs_env::{Env, LogRateLimit};
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::SYNCS_AT_ONCE;
 use dfs_proto::{ChunkId, FsError, FsResult, v1};
+use dfs_telemetry::Counter;
 use parking_lot::Mutex;
 use std::any::Any;
 use std::cmp::Reverse;
@@ -67,6 +72,12 @@ pub struct DataDir {
     estimate: Mutex<SpaceEstimate>,
     /// A start has not seen all of its files yet.
     unread: AtomicBool,
+    /// Its chunks are being moved to the other directories.
+    draining: AtomicBool,
+    /// It was removed or replaced, so its path may lead to another disk. It also counts as failed.
+    detached: AtomicBool,
+    /// The disk's errors and the damaged replicas that were found on it.
+    pub errors: Counter,
     /// Apart, as reads may be answered from memory while nothing can be written.
     pub reads: DiskWatchdog,
     pub changes: DiskWatchdog,
@@ -94,7 +105,8 @@ struct SpaceEstimate {
 /// All data directories of a daemon, with their capacity and reserve.
 pub struct Dirs {
     env: Env,
-    pub all: Vec<Arc<DataDir>>,
+    /// A leaf lock.
+    all: Mutex<Vec<Arc<DataDir>>>,
     /// Bytes all chunk files may take together.
     capacity_bytes: Option<u64>,
     /// Bytes of each file system that are left to others.
@@ -124,6 +136,9 @@ impl DataDir {
             used_bytes: AtomicU64::new(0),
             estimate,
             unread: AtomicBool::new(false),
+            draining: AtomicBool::new(false),
+            detached: AtomicBool::new(false),
+            errors: Counter::default(),
             reads: DiskWatchdog::default(),
             changes: DiskWatchdog::default(),
             syncs: Arc::new(Semaphore::new(SYNCS_AT_ONCE)),
@@ -163,13 +178,42 @@ impl DataDir {
         self.unread.store(unread, Ordering::Relaxed);
     }
 
+    /// Whether it works, and all its files are known.
+    #[must_use]
+    pub fn is_usable(&self) -> bool {
+        self.failure().is_none() && !self.is_unread()
+    }
+
+    #[must_use]
+    pub fn is_draining(&self) -> bool {
+        self.draining.load(Ordering::Relaxed)
+    }
+
+    pub fn set_draining(&self, draining: bool) {
+        self.draining.store(draining, Ordering::Relaxed);
+    }
+
+    #[must_use]
+    pub fn is_detached(&self) -> bool {
+        self.detached.load(Ordering::Relaxed)
+    }
+
+    /// The space of its file system.
+    #[must_use]
+    pub fn space(&self) -> Space {
+        let estimate = self.estimate.lock();
+        Space { total_bytes: estimate.total_bytes, free_bytes: estimate.free_bytes }
+    }
+
     /// Nothing that is asked of its disk can be waited for.
     #[must_use]
     pub fn hangs(&self) -> bool {
         self.stalled_for() >= HUNG
     }
 
-    fn stalled_for(&self) -> Duration {
+    /// For how long its disk has made no progress.
+    #[must_use]
+    pub fn stalled_for(&self) -> Duration {
         self.changes.stalled_for().max(self.reads.stalled_for())
     }
 
@@ -188,6 +232,7 @@ impl DataDir {
             return;
         }
 
+        self.errors.add(1);
         let mut estimate = self.estimate.lock();
         if estimate.failed.is_none() {
             tracing::error!(
@@ -195,7 +240,7 @@ impl DataDir {
                 %error,
                 "this data directory has failed and takes no new chunks"
             );
-            estimate.failed = Some(error.to_string());
+            estimate.failed = Some(error.message.clone());
         }
     }
 
@@ -210,7 +255,9 @@ impl DataDir {
         }
     }
 
-    fn used_bytes(&self) -> u64 {
+    /// The size of its chunk files.
+    #[must_use]
+    pub fn used_bytes(&self) -> u64 {
         self.used_bytes.load(Ordering::Relaxed)
     }
 }
@@ -231,13 +278,37 @@ impl Dirs {
         let patience = Duration::from_millis(PATIENCE_MS);
         Self {
             env,
-            all,
+            all: Mutex::new(all),
             capacity_bytes,
             reserve_bytes,
             headroom_chunks: Mutex::default(),
             placements: Mutex::default(),
             patience,
         }
+    }
+
+    /// The directories, failed ones included.
+    #[must_use]
+    pub fn all(&self) -> std::vec::IntoIter<Arc<DataDir>> {
+        self.all.lock().clone().into_iter()
+    }
+
+    #[must_use]
+    pub fn find(&self, path: &Path) -> Option<Arc<DataDir>> {
+        self.all().find(|dir| dir.path == path)
+    }
+
+    /// The directories that take new files. Draining ones do only if no other can.
+    fn open(&self) -> Vec<Arc<DataDir>> {
+        let (draining, others): (Vec<_>, Vec<_>) =
+            self.all().filter(|dir| dir.is_usable()).partition(|dir| dir.is_draining());
+        if others.is_empty() { draining } else { others }
+    }
+
+    /// What chunks may still take in a directory.
+    #[must_use]
+    pub fn room(&self, dir: &DataDir) -> u64 {
+        dir.space().free_bytes.saturating_sub(self.reserve_bytes)
     }
 
     /// With another patience.
@@ -264,21 +335,21 @@ impl Dirs {
     pub fn failures(&self) -> Vec<Option<String>> {
         let unread =
             |dir: &DataDir| dir.is_unread().then(|| "its files have not been scanned yet".to_owned());
-        self.all.iter().map(|dir| dir.failure().or_else(|| unread(dir))).collect()
+        self.all().map(|dir| dir.failure().or_else(|| unread(&dir))).collect()
     }
 
     /// A directory that may hold chunks which are not known yet. One that has failed or hangs is not waited
     /// for.
     #[must_use]
     pub fn unread(&self) -> Option<Arc<DataDir>> {
-        self.all.iter().find(|dir| dir.is_unread() && dir.failure().is_none()).cloned()
+        self.all().find(|dir| dir.is_unread() && dir.failure().is_none())
     }
 
     /// The directories that a start does not wait for: their disks stand still, and what is in the others is
     /// known.
     #[must_use]
     pub fn late(&self) -> Vec<Arc<DataDir>> {
-        let good = self.all.iter().filter(|dir| !dir.has_failed()).cloned();
+        let good = self.all().filter(|dir| !dir.has_failed());
         let (unread, known): (Vec<_>, Vec<_>) = good.partition(|dir| dir.is_unread());
         let moves = |dir: &Arc<DataDir>| dir.stalled_for() < self.patience;
         if known.is_empty() || unread.iter().any(moves) { Vec::new() } else { unread }
@@ -292,19 +363,18 @@ impl Dirs {
     pub fn place(&self, bytes: u64) -> FsResult<Arc<DataDir>> {
         let mut placements = self.placements.lock();
         let now = Instant::now();
-        let usable = || self.all.iter().filter(|dir| dir.failure().is_none() && !dir.is_unread());
-        let room = |dir: &DataDir| dir.estimate.lock().free_bytes.saturating_sub(self.reserve_bytes);
-        let ample = usable().map(|dir| room(dir) / FREE_SPACE_RATIO).fold(bytes.max(1), u64::max);
+        let open = self.open();
+        let ample = open.iter().map(|dir| self.room(dir) / FREE_SPACE_RATIO).fold(bytes.max(1), u64::max);
 
         let rank = |dir: &&Arc<DataDir>| {
-            let has_room = room(dir) >= ample;
+            let has_room = self.room(dir) >= ample;
             let moves = dir.stalled_for() < self.patience;
             let estimate = dir.estimate.lock();
             let waits = has_room && estimate.busy_until.is_some_and(|until| now < until);
             (moves, has_room, Reverse(waits.then_some(estimate.last_placement)), estimate.free_bytes)
         };
         let none = || FsError::new(ErrorCode::ErrorIo, "every data directory has failed");
-        let dir = usable().max_by_key(rank).ok_or_else(none)?;
+        let dir = open.iter().max_by_key(rank).ok_or_else(none)?;
 
         *placements += 1;
         let mut estimate = dir.estimate.lock();
@@ -354,7 +424,7 @@ impl Dirs {
     }
 
     fn used_bytes(&self) -> u64 {
-        self.all.iter().map(|dir| dir.used_bytes()).sum()
+        self.all().map(|dir| dir.used_bytes()).sum()
     }
 
     /// Space of all directories in use.
@@ -366,13 +436,14 @@ impl Dirs {
     #[must_use]
     pub fn totals_within(&self, limit: Limit) -> Totals {
         let mut totals = Totals { used_bytes: self.used_bytes(), ..Totals::default() };
-        for dir in &self.all {
-            let estimate = dir.estimate.lock();
-            let is_usable = estimate.failed.is_none() && !dir.hangs() && !dir.is_unread();
-            if is_usable {
-                totals.total_bytes += estimate.total_bytes;
-                totals.free_bytes += estimate.free_bytes.saturating_sub(limit.kept_free(self.reserve_bytes));
-            }
+        let open = self.open();
+        for space in open.iter().map(|dir| dir.space()) {
+            totals.total_bytes += space.total_bytes;
+            totals.free_bytes += space.free_bytes.saturating_sub(limit.kept_free(self.reserve_bytes));
+        }
+
+        if open.iter().any(|dir| !dir.is_draining()) {
+            totals.free_bytes = totals.free_bytes.saturating_sub(self.draining_bytes());
         }
         if let Some(capacity) = self.capacity_bytes {
             totals.total_bytes = totals.total_bytes.min(capacity);
@@ -382,30 +453,38 @@ impl Dirs {
         totals
     }
 
+    /// What drains have yet to move.
+    #[must_use]
+    pub fn draining_bytes(&self) -> u64 {
+        self.all().filter(|dir| dir.is_draining() && dir.is_usable()).map(|dir| dir.used_bytes()).sum()
+    }
+
     /// What must be deleted before any byte is free.
     #[must_use]
     pub fn deficit_bytes(&self) -> u64 {
-        let usable = self.all.iter().filter(|dir| dir.failure().is_none() && !dir.is_unread());
-        let most_free = usable.map(|dir| dir.estimate.lock().free_bytes).max().unwrap_or(u64::MAX);
+        let most_free = self.open().iter().map(|dir| dir.space().free_bytes).max().unwrap_or(u64::MAX);
         let capacity = self.capacity_bytes.map_or(u64::MAX, |capacity| Limit::Usual.usable(capacity));
         self.reserve_bytes.saturating_sub(most_free).max(self.used_bytes().saturating_sub(capacity))
     }
 
-    /// Each directory's state, for the master.
+    /// A directory's state, for the master.
     #[must_use]
-    pub fn report(&self) -> Vec<v1::DirState> {
-        self.all
-            .iter()
-            .map(|dir| {
-                let estimate = dir.estimate.lock();
-                v1::DirState {
-                    path: dir.path.display().to_string(),
-                    total_bytes: estimate.total_bytes,
-                    free_bytes: estimate.free_bytes.saturating_sub(self.reserve_bytes),
-                    failed: estimate.failed.is_some() || dir.hangs(),
-                }
-            })
-            .collect()
+    pub fn report(&self, dir: &DataDir) -> v1::DirState {
+        let takes_chunks = !dir.is_draining() || self.open().iter().all(|open| open.is_draining());
+        let failure = dir.failure();
+        // The space below a failed disk may be that of another file system.
+        let works = failure.is_none();
+        v1::DirState {
+            path: dir.path.display().to_string(),
+            total_bytes: if works { dir.space().total_bytes } else { 0 },
+            used_bytes: dir.used_bytes(),
+            free_bytes: if works && takes_chunks { self.room(dir) } else { 0 },
+            errors: dir.errors.get(),
+            draining: dir.is_draining(),
+            failed: !works,
+            problem: failure.unwrap_or_default(),
+            ..v1::DirState::default()
+        }
     }
 }
 
@@ -422,6 +501,23 @@ mod tests {
         Dirs::new(Env::real(), all, capacity, 100)
     }
 
+    fn nth(dirs: &Dirs, index: usize) -> Arc<DataDir> {
+        dirs.all().nth(index).expect("a directory")
+    }
+
+    #[tokio::test]
+    async fn a_draining_disk_takes_chunks_only_if_no_other_can_and_its_data_needs_space() {
+        let dirs = dirs(None);
+        nth(&dirs, 1).account(300, 0);
+        nth(&dirs, 1).set_draining(true);
+        assert_eq!(dirs.place(0).expect("free space").path, Path::new("/a"));
+        assert_eq!(dirs.totals(), Totals { total_bytes: 5000, used_bytes: 300, free_bytes: 600 });
+
+        nth(&dirs, 0).fail(&ErrorCode::ErrorIo.into());
+        assert_eq!(dirs.place(0).expect("free space").path, Path::new("/b"));
+        assert_eq!(dirs.totals().free_bytes, 1600);
+    }
+
     #[tokio::test(start_paused = true)]
     async fn busy_disks_take_turns_unless_one_is_nearly_full() {
         let dirs = dirs(None);
@@ -431,7 +527,7 @@ mod tests {
 
         tokio::time::advance(BUSY_FOR).await;
         assert_eq!(place(0), "/b");
-        dirs.all[0].account(800, 0);
+        nth(&dirs, 0).account(800, 0);
         assert_eq!([0; 2].map(place), ["/b", "/b"]);
     }
 
@@ -439,26 +535,26 @@ mod tests {
     async fn new_chunks_go_to_the_healthy_idle_directory_with_most_free_space() {
         let dirs = dirs(None);
         assert_eq!(dirs.place(0).expect("free space").path, Path::new("/b"));
-        dirs.all[1].account(1500, 0);
+        nth(&dirs, 1).account(1500, 0);
         tokio::time::advance(BUSY_FOR).await;
         assert_eq!(dirs.place(0).expect("free space").path, Path::new("/a"));
-        dirs.all[0].fail(&ErrorCode::ErrorNoSpace.into());
+        nth(&dirs, 0).fail(&ErrorCode::ErrorNoSpace.into());
         tokio::time::advance(BUSY_FOR).await;
         assert_eq!(dirs.place(0).expect("full is not broken").path, Path::new("/a"));
-        dirs.all[0].fail(&ErrorCode::ErrorIo.into());
+        nth(&dirs, 0).fail(&ErrorCode::ErrorIo.into());
         assert_eq!(dirs.place(0).expect("free space").path, Path::new("/b"));
-        dirs.all[1].fail(&ErrorCode::ErrorIo.into());
+        nth(&dirs, 1).fail(&ErrorCode::ErrorIo.into());
         assert!(dirs.place(0).is_err());
-        assert!(dirs.report().iter().all(|dir| dir.failed));
+        assert!(dirs.all().all(|dir| dirs.report(&dir).failed));
     }
 
     #[test]
     fn reserve_and_capacity_are_kept() {
         let dirs = dirs(Some(1200));
-        assert_eq!(dirs.admit(&dirs.all[0], 900), Ok(()));
-        assert_eq!(dirs.admit(&dirs.all[0], 901).expect_err("reserve").code, ErrorCode::ErrorNoSpace);
-        dirs.all[1].account(800, 0);
-        assert_eq!(dirs.admit(&dirs.all[0], 401).expect_err("capacity").code, ErrorCode::ErrorNoSpace);
+        assert_eq!(dirs.admit(&nth(&dirs, 0), 900), Ok(()));
+        assert_eq!(dirs.admit(&nth(&dirs, 0), 901).expect_err("reserve").code, ErrorCode::ErrorNoSpace);
+        nth(&dirs, 1).account(800, 0);
+        assert_eq!(dirs.admit(&nth(&dirs, 0), 401).expect_err("capacity").code, ErrorCode::ErrorNoSpace);
         assert_eq!(dirs.totals(), Totals { total_bytes: 1200, used_bytes: 800, free_bytes: 400 });
     }
 
@@ -466,7 +562,7 @@ mod tests {
     fn only_an_allowed_chunk_uses_the_headroom() {
         for (capacity, most) in [(None, 994), (Some(400), 800)] {
             let dirs = dirs(capacity);
-            let fits = |chunk, bytes| dirs.admit_for(ChunkId(chunk), &dirs.all[0], bytes).is_ok();
+            let fits = |chunk, bytes| dirs.admit_for(ChunkId(chunk), &nth(&dirs, 0), bytes).is_ok();
             dirs.allow_headroom(ChunkId(7));
             assert_eq!([fits(7, most), fits(7, most + 1), fits(8, most)], [true, false, false]);
         }

@@ -1,0 +1,87 @@
+//! Which data directories are draining or were removed: the file `DISKS` in each working one.
+//!
+//! The settings may still list a removed directory, and a failed disk can record nothing of itself. A disk that
+//! was away has an older version of the file, so the highest version counts.
+
+use super::identity::node_in;
+use crate::store::dirs::DataDir;
+use crate::store::durable;
+use dfs_env::disk::Disk;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+pub const FILE: &str = "DISKS";
+
+/// The text of the file.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskStates {
+    /// 0: nothing was ever stored.
+    pub version: u64,
+    pub draining: BTreeSet<PathBuf>,
+    pub removed: BTreeSet<PathBuf>,
+}
+
+impl DiskStates {
+    /// A file that cannot be read counts as none. Blocks.
+    pub fn read(disk: &dyn Disk, dirs: &[PathBuf]) -> Self {
+        let read = |dir: &PathBuf| toml::from_slice::<Self>(&disk.read(&dir.join(FILE)).ok()?).ok();
+        dirs.iter().filter_map(read).max_by_key(|states| states.version).unwrap_or_default()
+    }
+
+    /// Takes the removed directories out of a start's list. A failed disk kept its identity when it was removed.
+    /// If it works again, the daemon may have used it while the other disks were away, so it is drained instead.
+    /// Blocks.
+    pub fn leave_out_removed(&mut self, disk: &dyn Disk, dirs: &mut Vec<PathBuf>) {
+        let node = |dir: &PathBuf| node_in(disk, dir).ok().flatten();
+        let own = dirs.iter().filter(|dir| !self.removed.contains(*dir)).find_map(node);
+
+        for dir in &*dirs {
+            if self.removed.contains(dir) && own.is_some() && node(dir) == own {
+                self.removed.remove(dir);
+                self.draining.insert(dir.clone());
+                self.version += 1;
+            }
+        }
+        dirs.retain(|dir| !self.removed.contains(dir));
+    }
+
+    /// Writes the file in each of these directories. One success suffices. Blocks.
+    ///
+    /// # Errors
+    /// What the last disk says.
+    pub fn store(&self, disk: &dyn Disk, dirs: &[Arc<DataDir>]) -> io::Result<()> {
+        let text = toml::to_string(self).map_err(io::Error::other)?;
+        let write = |dir: &Arc<DataDir>| {
+            let _call = dir.changes.begin();
+            durable::replace(disk, &dir.path.join(FILE), text.as_bytes())
+        };
+        dirs.iter()
+            .map(write)
+            .reduce(Result::or)
+            .unwrap_or_else(|| Err(io::Error::other("no other disk works")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dfs_env::disk::RealDisk;
+
+    #[test]
+    fn the_highest_version_counts() {
+        let homes = [(); 3].map(|()| tempfile::tempdir().unwrap());
+        let paths = homes.each_ref().map(|home| home.path().to_owned());
+        let dirs = paths.clone().map(|path| DataDir::new(path, None));
+        assert_eq!(DiskStates::read(&RealDisk, &paths), DiskStates::default());
+
+        let old = DiskStates { version: 1, draining: ["/a".into()].into(), ..DiskStates::default() };
+        let new = DiskStates { version: 2, removed: ["/a".into()].into(), ..DiskStates::default() };
+        old.store(&RealDisk, &dirs).unwrap();
+        new.store(&RealDisk, &dirs[1..2]).unwrap();
+        std::fs::write(paths[2].join(FILE), "damaged").unwrap();
+        assert_eq!(DiskStates::read(&RealDisk, &paths), new);
+    }
+}
