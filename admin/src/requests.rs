@@ -7,6 +7,7 @@ use dfs_proto::v1::admin_client::AdminClient;
 use dfs_proto::v1::backups_client::BackupsClient;
 use dfs_proto::v1::change_master_request::Change as MasterChange;
 use dfs_proto::v1::change_node_request::Change as NodeChange;
+use dfs_proto::v1::disks_client::DisksClient;
 use dfs_proto::v1::identities_client::IdentitiesClient;
 use dfs_proto::v1::jobs_client::JobsClient;
 use dfs_proto::v1::maintenance_client::MaintenanceClient;
@@ -18,8 +19,8 @@ use futures::future::BoxFuture;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-/// Enough for the list of all identities.
-const IDENTITIES_REPLY_MAX: usize = 512 << 20;
+/// Enough for the list of all identities or disks.
+const LIST_REPLY_MAX: usize = 512 << 20;
 
 /// A message that the leader answers. Callers leave its `now_ms` and `proof` at their defaults.
 pub trait Request: Clone + Send + Sync {
@@ -44,6 +45,10 @@ fn maintenance(channel: Channel) -> MaintenanceClient<Channel> {
     MaintenanceClient::new(channel)
 }
 
+fn disks(channel: Channel) -> DisksClient<Channel> {
+    DisksClient::new(channel).max_decoding_message_size(LIST_REPLY_MAX)
+}
+
 fn backups(channel: Channel) -> BackupsClient<Channel> {
     BackupsClient::new(channel)
 }
@@ -61,11 +66,11 @@ fn jobs(channel: Channel) -> JobsClient<Channel> {
 }
 
 fn identities(channel: Channel) -> IdentitiesClient<Channel> {
-    IdentitiesClient::new(channel).max_decoding_message_size(IDENTITIES_REPLY_MAX)
+    IdentitiesClient::new(channel).max_decoding_message_size(LIST_REPLY_MAX)
 }
 
 fn sharing(channel: Channel) -> SharingClient<Channel> {
-    SharingClient::new(channel).max_decoding_message_size(IDENTITIES_REPLY_MAX)
+    SharingClient::new(channel).max_decoding_message_size(LIST_REPLY_MAX)
 }
 
 /// Implements [`Request`]. `signed` gives the arguments of [`Signer::sign`], which are part of the protocol.
@@ -114,6 +119,8 @@ request!(ChangeNodeRequest => v1::ChangeNodeReply, admin.change_node,
 request!(SetMaintenanceRequest => v1::SetMaintenanceReply, maintenance.set,
     signed |request| (format!("maintenance of node {:016x} for {} s", request.node, request.seconds), 0));
 request!(CheckStopRequest => v1::CheckStopReply, maintenance.check_stop);
+request!(ListDisksRequest => v1::ListDisksReply, disks.list);
+request!(ChangeDiskRequest => v1::ChangeDiskReply, disks.change, signed |request| (request.purpose(), 0));
 request!(EvictRequest => v1::EvictReply, admin.evict, signed |request| ("evict", request.session));
 request!(UpgradeRequest => v1::UpgradeReply, admin.upgrade, signed |_| ("upgrade cluster", 0));
 

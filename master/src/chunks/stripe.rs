@@ -45,6 +45,14 @@ impl Member {
         self.holders.iter().filter(|holder| self.faults.get(&holder.node).is_none_or(|fault| !fault.missing))
     }
 
+    /// Whether its only replicas on live daemons are on disks that have failed.
+    pub fn is_on_failed_disks(&self, nodes: &Nodes) -> bool {
+        let has_failed =
+            |holder: &Holder| self.faults.contains_key(&holder.node) && nodes.lacks_disk(holder.node);
+        let mut live = self.sources().filter(|holder| !nodes.is_gone(holder.node)).peekable();
+        live.peek().is_some() && live.all(has_failed)
+    }
+
     /// Whether no holder has it, nor can have it again when a daemon or a disk is back.
     pub fn is_lost(&self, nodes: &Nodes) -> bool {
         let lacks_it = |node: NodeId| {

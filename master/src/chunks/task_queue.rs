@@ -80,6 +80,12 @@ impl TaskQueue {
         self.inner.lock()
     }
 
+    /// Whether a check of one of this daemon's replicas is queued or running.
+    pub fn has_checks_of(&self, daemon: NodeId) -> bool {
+        let is_check = |task: &Task| matches!(task, Task::Reconcile { node, .. } if *node == daemon);
+        self.inner().known.iter().flatten().any(is_check)
+    }
+
     /// Queues a seal. `urgent`: a client waits for it, so it goes first.
     pub fn seal(&self, chunk: ChunkId, urgent: bool) {
         self.add(Task::Seal(chunk), urgent);

@@ -6,8 +6,8 @@
 use super::{HELLO_WAIT, identify};
 use crate::chunks::maintenance;
 use crate::chunks::manager::ChunkManager;
-use crate::chunks::nodes::admission;
 use crate::chunks::nodes::{self, Attached};
+use crate::chunks::nodes::{admission, disks};
 use crate::chunks::reports::ReportQueue;
 use crate::chunks::seal::moved_daemons;
 use crate::leader::context::MasterContext;
@@ -342,6 +342,7 @@ impl NodeLink {
             clock.record(&self.server, heartbeat.now_ms);
             self.manager.nodes.set_rejects_tokens(self.node, clock.is_past_new_tokens(heartbeat.now_ms));
             self.manager.tiers.readability().record_reports(self.node, &heartbeat.tiers, self.manager.now());
+            disks::seal_wanted(&self.manager, self.node, &heartbeat.wanted_seals);
         }
 
         let seq = frame.heartbeat.as_ref().map(|heartbeat| heartbeat.seq);

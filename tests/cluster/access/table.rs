@@ -59,6 +59,8 @@ const RPCS: &[(&str, &str)] = &[
     ("Sharing/CreateMountCredential", "amu"),
     ("Sharing/RevokeMountCredential", "amu"),
     ("Sharing/ListKeys", "aM"),
+    ("Disks/List", "aM"),
+    ("Disks/Change", "aM"),
     ("Maintenance/Set", "aM"),
     ("Maintenance/CheckStop", "aM"),
     ("Monitor/Top", "aM"),

@@ -2,6 +2,7 @@
 
 pub(crate) mod admission;
 mod capacity;
+pub(crate) mod disks;
 mod health;
 pub(crate) mod health_log;
 mod load;

@@ -189,6 +189,9 @@ impl ChunkScanner {
                         &manager.nodes,
                         &Member::of(manager, chunk.clone()),
                     );
+                } else if chunk.live > 0 && !manager.repairs.faults(id).is_empty() {
+                    let member = Member::of(manager, chunk.clone());
+                    scan.summary.unavailable += u64::from(member.is_on_failed_disks(&manager.nodes));
                 }
                 if chunk.live == 0 && replicas::is_held(manager, id) {
                     scan.summary.held_bytes += chunk.local_bytes(chunk.committed);

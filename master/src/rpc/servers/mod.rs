@@ -1,5 +1,6 @@
 //! The Maintenance service: planned stops of masters and chunk daemons.
 
+pub mod disks;
 pub(super) mod report;
 
 use super::admin::AdminService;

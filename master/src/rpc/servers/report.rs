@@ -54,6 +54,7 @@ pub fn add_to(
         status.free_bytes == 0 && space::is_writable(&term.chunks, trash_bytes);
     add_lack_of_space(&term.chunks, warnings);
     warnings.extend(Concern::DaemonUnreachable, term.chunks.nodes.unreachable());
+    warnings.extend(Concern::DiskDrain, term.chunks.nodes.stalled_disk_drains());
     add_maintenance(&term.chunks, overview, warnings);
     add_drains(&term.chunks, status, overview, warnings)
         .map_err(|error| Status::internal(store_failed("reading a daemon's chunks", &error).to_string()))
