@@ -18,6 +18,7 @@ mod cluster_setup;
 mod completions;
 mod cp;
 mod df;
+mod disk;
 mod doctor;
 mod du;
 mod fsck;
@@ -176,6 +177,9 @@ enum Command {
     /// Show and manage the chunk daemons
     #[command(subcommand)]
     Node(node::Command),
+    /// Show, add, drain and remove the disks of chunk daemons
+    #[command(subcommand)]
+    Disk(disk::Command),
     /// Show, add and remove masters
     #[command(subcommand)]
     Master(master::Command),
@@ -286,6 +290,7 @@ pub async fn run(cli: Cli) -> Result {
         Command::Alerts(args) => alerts::run(&context, args).await,
         Command::Jobs(args) => jobs::run(&context, args).await,
         Command::Node(command) => node::run(&context, command).await,
+        Command::Disk(command) => disk::run(&context, command).await,
         Command::Master(command) => master::run(&context, command).await,
         Command::Backup(command) => backup::run(&context, command).await,
         Command::Cluster(command) => cluster::run(&context, command).await,

@@ -3,7 +3,7 @@
 pub mod accounts;
 mod time;
 
-pub use time::{ago, duration, local_time, log_time, utc_seconds, utc_time, utc_time_if_set};
+pub use time::{ago, duration, latency, local_time, log_time, utc_seconds, utc_time, utc_time_if_set};
 
 use dfs_client::v1::{Actor, Attr, Kind};
 

@@ -68,6 +68,13 @@ fn date_and_time(seconds: i64, time_pattern: &str) -> String {
     format!("{year:04}-{}{}", time.format("%m-%d"), time.format(time_pattern))
 }
 
+/// In milliseconds.
+pub fn latency(micros: Option<u64>) -> String {
+    micros.map_or("-".to_owned(), |micros| {
+        format!("{:.2}ms", std::time::Duration::from_micros(micros).as_secs_f64() * 1000.0)
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

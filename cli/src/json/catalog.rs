@@ -2,7 +2,8 @@
 //! the hidden command `dfs json-schema`.
 
 use super::{
-    access::*, backups::*, cluster::*, files::*, history::*, machine::*, mirrors::*, monitor::*, storage::*,
+    access::*, backups::*, cluster::*, disks::*, files::*, history::*, machine::*, mirrors::*, monitor::*,
+    storage::*,
 };
 use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
@@ -46,6 +47,11 @@ const COMMANDS: &[(&str, Describe)] = &[
     ("completions", one::<Completions>),
     ("cp", one::<Copied>),
     ("df", one::<Space>),
+    ("disk add", one::<DiskAdded>),
+    ("disk drain", one::<DiskChange>),
+    ("disk ls", one::<Vec<Disk>>),
+    ("disk remove", one::<DiskChange>),
+    ("disk undrain", one::<DiskChange>),
     ("doctor", one::<Diagnosis>),
     ("du", one::<Usages>),
     ("fsck", one::<Fsck>),

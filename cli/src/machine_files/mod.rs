@@ -7,7 +7,10 @@ pub mod units;
 
 pub use options::Options;
 pub use pending_join::PendingJoin;
-pub use role::{ADMIN_CREDENTIAL, CLIENT_CREDENTIAL, Existing, MachineFiles, MasterSecrets, list, quoted};
+pub use role::{
+    ADMIN_CREDENTIAL, CLIENT_CREDENTIAL, Existing, MachineFiles, MasterSecrets, daemon_user, list,
+    make_private_dir, quoted,
+};
 
 use crate::Result;
 use dfs_client::v1::Role;

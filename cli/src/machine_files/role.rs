@@ -58,7 +58,6 @@ pub struct MachineFiles {
     listen: String,
     pub dir: PathBuf,
     pub(super) data: Vec<PathBuf>,
-    /// The user that the systemd units run as, if root installs for it.
     daemon: Option<User>,
     pub written: Vec<PathBuf>,
     /// The keys that the operator must keep a copy of.
@@ -72,6 +71,17 @@ pub fn quoted(text: impl AsRef<Path>) -> String {
 
 pub fn list(items: &[impl AsRef<Path>]) -> String {
     format!("[{}]", items.iter().map(quoted).collect::<Vec<_>>().join(", "))
+}
+
+/// The user that the systemd units run as, if root installs for it.
+pub fn daemon_user() -> Option<User> {
+    if geteuid().is_root() { User::from_name("dfs").ok().flatten() } else { None }
+}
+
+pub fn make_private_dir(dir: &Path, owner: Option<&User>) -> std::io::Result<()> {
+    fs::create_dir_all(dir)?;
+    fs::set_permissions(dir, Permissions::from_mode(0o700))?;
+    owner.map_or(Ok(()), |user| chown(dir, Some(user.uid.as_raw()), Some(user.gid.as_raw())))
 }
 
 fn credential_line(file: &Path) -> String {
@@ -96,7 +106,7 @@ impl MachineFiles {
             listen,
             dir: options.dir()?,
             data: options.data(role, roles)?,
-            daemon: User::from_name("dfs").ok().flatten().filter(|_| geteuid().is_root()),
+            daemon: daemon_user(),
             written: Vec::new(),
             keys: Vec::new(),
         })
@@ -206,14 +216,7 @@ impl MachineFiles {
     }
 
     fn create_private_dir(&self, dir: &Path) -> Result {
-        let make = || {
-            fs::create_dir_all(dir)?;
-            fs::set_permissions(dir, Permissions::from_mode(0o700))?;
-            self.daemon
-                .as_ref()
-                .map_or(Ok(()), |user| chown(dir, Some(user.uid.as_raw()), Some(user.gid.as_raw())))
-        };
-        make().about(dir.display())
+        make_private_dir(dir, self.daemon.as_ref()).about(dir.display())
     }
 
     fn write(&mut self, path: PathBuf, reader: Reader, contents: impl AsRef<[u8]>) -> Result {

@@ -43,6 +43,39 @@ fn mount_units(path: &Path) -> Vec<String> {
     units
 }
 
+fn strong_dependency(dir: &Path) -> String {
+    format!("RequiresMountsFor={}", word(dir))
+}
+
+/// Waits for one of several disks. A dead one must not stop the others. `WantsMountsFor=` needs systemd 256.
+fn weak_dependency(dir: &Path) -> String {
+    let mounts = mount_units(dir).join(" ");
+    format!("Wants={mounts}\nAfter={mounts}")
+}
+
+/// Makes the chunk daemon's unit wait for a further disk at boot, on a machine with systemd. It no longer
+/// requires the `earlier` ones.
+pub fn wait_for_disk(dir: &Path, earlier: &[PathBuf]) -> Result {
+    let has_units = geteuid().is_root() && Path::new(UNITS_DIR).is_dir();
+    let Some(mount) = mount_units(dir).pop() else { return Ok(()) };
+    if !has_units {
+        return Ok(());
+    }
+
+    let drop_ins = Path::new(UNITS_DIR).join("dfs-chunkd.service.d");
+    let first = drop_ins.join(DROP_IN);
+    if let Ok(text) = fs::read_to_string(&first) {
+        let weaken = |text: String, dir: &PathBuf| {
+            text.replace(&format!("{}\n", strong_dependency(dir)), &format!("{}\n", weak_dependency(dir)))
+        };
+        fs::write(&first, earlier.iter().fold(text, weaken)).about(first.display())?;
+    }
+
+    let path = drop_ins.join(format!("dfs-disk-{mount}.conf"));
+    let text = format!("[Unit]\n{}\n", weak_dependency(dir));
+    fs::create_dir_all(&drop_ins).and_then(|()| fs::write(&path, text)).about(path.display())
+}
+
 /// The shipped unit's `ExecStart` line, with another settings file.
 fn exec_start(role: Role, settings: &Path) -> String {
     let unit = match role {
@@ -72,14 +105,8 @@ impl MachineFiles {
     /// What the shipped unit lacks for these directories; empty if nothing.
     fn drop_in(&self) -> String {
         let own_data = self.data.iter().filter(|dir| **dir != default_data(self.role));
-        let dependency = |dir: &PathBuf| {
-            if self.data.len() == 1 {
-                return format!("RequiresMountsFor={}", word(dir));
-            }
-            // One dead disk must not stop the others. `WantsMountsFor=` needs systemd 256.
-            let mounts = mount_units(dir).join(" ");
-            format!("Wants={mounts}\nAfter={mounts}")
-        };
+        let dependency =
+            |dir: &PathBuf| if self.data.len() == 1 { strong_dependency(dir) } else { weak_dependency(dir) };
         let unit: Vec<_> = own_data.map(dependency).collect();
 
         let mut service = Vec::new();

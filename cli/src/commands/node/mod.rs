@@ -1,7 +1,7 @@
 //! `dfs node`: lists, drains and removes chunk daemons, and prepares the stop of a server.
 
 mod maintenance;
-mod names;
+pub mod names;
 
 use crate::admin::KeyFile;
 use crate::cluster_status::node_table;

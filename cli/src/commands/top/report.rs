@@ -3,13 +3,6 @@
 use crate::output::table;
 use crate::{format, json};
 use dfs_client::v1::{Activity, DaemonLoad, TopReply, TopRow, WaitRow};
-use std::time::Duration;
-
-fn latency(micros: Option<u64>) -> String {
-    micros.map_or("-".to_owned(), |micros| {
-        format!("{:.2}ms", Duration::from_micros(micros).as_secs_f64() * 1000.0)
-    })
-}
 
 fn rate_cells(reply: &TopReply, activity: Option<Activity>) -> [String; 4] {
     let rates = json::Rates::new(reply, activity);
@@ -17,7 +10,7 @@ fn rate_cells(reply: &TopReply, activity: Option<Activity>) -> [String; 4] {
         format!("{:.1}", rates.operations_per_second),
         format::size(rates.read_bytes_per_second),
         format::size(rates.written_bytes_per_second),
-        latency(rates.latency_micros),
+        format::latency(rates.latency_micros),
     ]
 }
 
@@ -49,8 +42,8 @@ pub fn tables(reply: &TopReply) -> [String; 5] {
             format!("{:.2}", load.queue_thousandths as f64 / 1000.0),
             format::size(load.read_bytes_per_second),
             format::size(load.written_bytes_per_second),
-            latency(load.read_micros),
-            latency(load.write_micros),
+            format::latency(load.read_micros),
+            format::latency(load.write_micros),
             if daemon.slow { "slow".to_owned() } else { daemon.state.clone() },
             format::name(daemon.address.as_bytes()),
         ]
