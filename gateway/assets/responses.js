@@ -180,6 +180,26 @@
  */
 
 /**
+ * @typedef {object} Disk
+ * @property {number} errors
+ * @property {number} free
+ * @property {string} host
+ * @property {string} id
+ * @property {string} path
+ * @property {string} problem
+ * @property {number | null} read_latency
+ * @property {string} state
+ * @property {number} total
+ * @property {number} used
+ * @property {number | null} write_latency
+ */
+
+/**
+ * @typedef {object} Disks
+ * @property {Disk[]} disks
+ */
+
+/**
  * @typedef {object} Earlier
  * @property {number | null} created
  * @property {string} id
@@ -553,6 +573,7 @@
  *   "check-stop": StopVerdict,
  *   "cluster": Cluster,
  *   "content": unknown,
+ *   "disks": Disks,
  *   "files": Listing,
  *   "history": History,
  *   "identities": Identity[],
@@ -592,6 +613,7 @@
  *   "delete-snapshot": null,
  *   "discard-upload": null,
  *   "drain": null,
+ *   "drain-disk": null,
  *   "empty-trash": Purged,
  *   "end-maintenance": null,
  *   "mkdir": null,
@@ -601,6 +623,7 @@
  *   "policy": null,
  *   "quota": null,
  *   "release-backup": BackupReleased,
+ *   "remove-disk": null,
  *   "replace-secret": Keys,
  *   "restore": RestoreReport,
  *   "restore-trash": RestoreReport,
@@ -611,6 +634,7 @@
  *   "sign-out": null,
  *   "take-backup": AutomaticBackup,
  *   "undrain": null,
+ *   "undrain-disk": null,
  *   "withdraw-link": null,
  * }} Commands
  */

@@ -1,7 +1,8 @@
-// The page Capacity: where the space goes.
+// The page Capacity: where the space goes, and the disks.
 
 import { get } from "../api.js";
 import { bar, button, card, h, reload, size, table, tile } from "../ui.js";
+import { disks } from "./disks.js";
 import { live, livePage } from "./live.js";
 import { manualLink } from "./manual.js";
 import { duration } from "./text.js";
@@ -85,5 +86,7 @@ export async function capacity({ signal }) {
   // A count reads every chunk's row, so only the first query asks for one.
   let queries = 0;
   const load = () => get("capacity", { recount: queries++ === 0 }).then(view);
-  return livePage("Capacity", signal, live("the space", signal, load));
+  const space = live("the space", signal, load);
+  const list = live("the disks", signal, () => get("disks").then(disks));
+  return livePage("Capacity", signal, space, list);
 }

@@ -6,16 +6,17 @@ import re
 
 from playwright.sync_api import expect
 
-from harness.basics import MIB, ROOT, wait_for
+from harness.basics import MIB, ROOT, run, wait_for
 from harness.calls import write_synced
 from scenarios.gateway.site import request
 
 from .browser import click, go, inspect, picture, row, submit
 
-QUERIES = ["masters", "trends", "capacity", "jobs", "backups", "mirrors", "check-stop", "audit.csv"]
+QUERIES = ["masters", "trends", "capacity", "disks", "jobs", "backups", "mirrors", "check-stop", "audit.csv"]
 ACTIONS = {
     "begin-maintenance": {"id": 1, "duration": "1m"},
     "end-maintenance": {"id": 1},
+    **{f"{change}-disk": {"id": 1, "path": "/disk"} for change in ("drain", "undrain", "remove")},
     "take-backup": {},
     "release-backup": {"id": 1},
 }
@@ -81,9 +82,9 @@ def test_a_failed_query_is_shown_in_place_of_its_figures(admin, page):
     for route in held:
         route.abort()
 
-    calls = re.compile(r"/api/(cluster|trends|capacity|jobs|backups|mirrors|audit)\?")
+    calls = re.compile(r"/api/(cluster|trends|capacity|disks|jobs|backups|mirrors|audit)\?")
     page.route(calls, lambda route: route.fulfill(status=503, body="It broke."))
-    for name, parts in {"Capacity": 1, "Jobs": 1, "Protection": 2, "Audit": 1, "Cluster": 2}.items():
+    for name, parts in {"Capacity": 2, "Jobs": 1, "Protection": 2, "Audit": 1, "Cluster": 2}.items():
         go(page, name)
         expect(page.get_by_role("alert")).to_contain_text(["It broke."] * parts)
         expect(page.locator("main :is(table, .empty, .good)")).to_have_count(0)
@@ -101,6 +102,22 @@ def test_an_alert_has_its_remedy_and_is_cleared(site, user, page):
     click(row(page, "revoked credential"), "Clear")
     submit(page, "Clear")
     expect(page.get_by_text("No open alerts")).to_be_visible()
+
+
+def test_a_disk_is_drained_and_removed(site, admin, page):
+    disk = site.work / "second-disk"
+    disk.mkdir()
+    run("mount", "-t", "tmpfs", "-o", "size=10m", "none", disk)
+    site.dfs("disk", "add", "--settings", site.config("chunkd-1"), disk)
+
+    go(page, "Capacity")
+    click(row(page, disk.name), "Drain")
+    submit(page, "Drain")
+    expect(row(page, disk.name)).to_contain_text("drained")
+    click(row(page, disk.name), "Remove")
+    submit(page, "Remove")
+    expect(section(page, "Disks").get_by_text("in use")).to_have_count(3)
+    expect(row(page, disk.name)).to_be_hidden()
 
 
 def test_space_jobs_and_backups_are_shown(site, admin, home, page):

@@ -55,7 +55,7 @@ request! {
     }
 }
 
-fn parse_id(id: &str) -> Result<u64, Failure> {
+pub(super) fn parse_id(id: &str) -> Result<u64, Failure> {
     u64::from_str_radix(id, 16).map_err(|_| Failure::bad_request("id: expected a chunk daemon's number"))
 }
 

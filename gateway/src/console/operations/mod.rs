@@ -5,6 +5,7 @@ mod backups;
 mod capacity;
 mod cluster;
 mod daemons;
+mod disks;
 mod jobs;
 mod manual;
 mod masters;
@@ -30,6 +31,10 @@ pub fn routes(api: Api) -> Api {
         .get("/api/check-stop", "Says whether a chunk daemon can be stopped now.", daemons::check_stop)
         .post("/api/begin-maintenance", "Defers the repair of a chunk daemon.", daemons::begin_maintenance)
         .post("/api/end-maintenance", "Ends a chunk daemon's maintenance.", daemons::end_maintenance)
+        .get("/api/disks", "Lists the disks of all chunk daemons.", disks::list)
+        .post("/api/drain-disk", "Begins to move a disk's chunks to its daemon's other disks.", disks::drain)
+        .post("/api/undrain-disk", "Ends the drain of a disk.", disks::undrain)
+        .post("/api/remove-disk", "Stops using a drained or failed disk.", disks::remove)
         .section("Backups and mirrors")
         .get("/api/backups", "Lists the backups of the metadata.", backups::list)
         .post("/api/take-backup", "Takes an automatic backup, and waits until it is stored.", backups::take)

@@ -83,7 +83,8 @@ const fn remedy(concern: Concern) -> (&'static str, &'static str) {
         Concern::FewHosts => {
             ("Add machines, or correct the host in chunkd.toml.", "maintain#add-a-chunk-daemon-or-a-disk")
         }
-        Concern::FailedDisk => ("Mount the disk, or replace it.", "recover#a-chunk-daemons-disk-is-missing"),
+        Concern::FailedDisk => ("Mount the disk, or replace it.", "disks#replace-a-failed-disk"),
+        Concern::DiskDrain => ("Add a disk to that daemon, or undrain this one.", "disks#remove-a-disk"),
         Concern::DamagedReplicas => {
             ("Repair replaces them. If it recurs, check the disk.", "maintain#check-consistency")
         }
