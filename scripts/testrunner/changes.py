@@ -34,7 +34,7 @@ RULES: dict[str, list[str]] = {
     "admin/*": ["commands/administration", "cluster/dead_masters"],
     "bucket/*": ["tier/objects", "tier/providers"],
     "chunkfile/*": ["cluster/failing_disk"],
-    "chunkd/*": ["cluster/kill_chunkd_mid_dd", "cluster/failing_disk", "machines/disks"],
+    "chunkd/*": ["cluster/kill_chunkd_mid_dd", "cluster/failing_disk", "machines/disks", "machines/disk_commands"],
     "chunkd/src/forms/*": ["erasure/reads", "tier/objects"],
     "chunkd/src/data_dir/*": ["replication/unmounted_disk", "masters/cluster_history"],
     "master/*": ["monitoring/jobs", "cluster/three_masters"],
