@@ -4,6 +4,7 @@ import ctypes
 import os
 import subprocess
 import time
+from signal import SIGSTOP
 
 AT_FDCWD = -100
 RENAME_NOREPLACE = 1
@@ -45,8 +46,16 @@ def take_at(signal, kind, directory):
     take(kind, directory)
 
 
-def take_behind_data(kind, directory):
-    """The rename waits for the file's data, and the lock's name behind it."""
+def take_behind_data(kind, directory, fd, daemons):
+    """The rename waits for the file's data, and the lock's name behind it.
+
+    Both return early only within 0.2 s of a commit. A firewall rule can take longer, so this stops the daemons.
+    """
+    os.pwrite(fd, os.pread(fd, 1, 0), 0)
+    os.fsync(fd)
+    for pid in daemons:
+        os.kill(pid, SIGSTOP)
+
     draft = os.open(f"{directory}/draft", os.O_WRONLY | os.O_CREAT)
     os.write(draft, b"earlier")
     os.rename(f"{directory}/draft", f"{directory}/published")

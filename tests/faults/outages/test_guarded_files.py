@@ -4,6 +4,7 @@ import contextlib
 import os
 import subprocess
 import time
+from signal import SIGCONT
 
 import pytest
 
@@ -242,6 +243,12 @@ def test_a_name_that_waits_behind_data_is_lost_with_the_revoked_lease(cluster):
     mount = cluster.mount("soft")
     other = cluster.mount().actor()
     holder = mount.actor()
+    daemons = [daemon.process.pid for daemon in cluster.chunkds]
+
+    def resume_daemons():
+        for pid in daemons:
+            os.kill(pid, SIGCONT)
+
     for attempt in range(ATTEMPTS):
         directory = str(attempt)
         holder(os.mkdir, directory)
@@ -249,14 +256,18 @@ def test_a_name_that_waits_behind_data_is_lost_with_the_revoked_lease(cluster):
         for _ in range(3):
             take_and_release(holder, "mkdir", directory)
 
-        # The calls return early only while the mount has the directory's lease and a recent reply.
-        with cut(mount, cluster.chunkds):
-            holder.begin(name_locks.take_behind_data, "mkdir", directory)
-            if holder.has_returned(1):
-                holder.result()
+        holder.begin(name_locks.take_behind_data, "mkdir", directory, data, daemons)
+        if holder.has_returned(2):
+            holder.result()
+            with cut(mount, cluster.chunkds):
+                resume_daemons()
                 take_and_release(other, "mkdir", directory)
-                break
+            break
+
+        while not holder.has_returned(0.2):
+            resume_daemons()
         holder.result()
+        resume_daemons()
     else:
         pytest.fail("no call returned early")
 
