@@ -111,13 +111,14 @@ def test_a_disk_is_drained_and_removed(site, admin, page):
     site.dfs("disk", "add", "--settings", site.config("chunkd-1"), disk)
 
     go(page, "Capacity")
-    click(row(page, disk.name), "Drain")
+    click(row(page, str(disk)), "Drain")
     submit(page, "Drain")
-    expect(row(page, disk.name)).to_contain_text("drained")
-    click(row(page, disk.name), "Remove")
+    expect(row(page, str(disk))).to_contain_text("drained")
+    inspect(page, "disks")
+    click(row(page, str(disk)), "Remove")
     submit(page, "Remove")
     expect(section(page, "Disks").get_by_text("in use")).to_have_count(3)
-    expect(row(page, disk.name)).to_be_hidden()
+    expect(row(page, str(disk))).to_be_hidden()
 
 
 def test_space_jobs_and_backups_are_shown(site, admin, home, page):
