@@ -31,13 +31,13 @@ def forget_session(paths):
 
 
 def cut_short(path, text):
-    """Ends a segment within the frame that has a text. The later frames go to the next segment."""
+    """Ends a segment within the last frame that has a text. The later frames go to the next segment."""
     data = path.read_bytes()
     ends = [8]
     while ends[-1] < len(data):
         ends.append(ends[-1] + 12 + struct.unpack_from("<I", data, ends[-1])[0])
 
-    cut = data.index(text)
+    cut = data.rindex(text)
     later = next(end for end in ends if end > cut)
     path.write_bytes(data[:cut])
     path.with_name(str(int(path.name) + 1)).write_bytes(data[: ends[1]] + data[later:])

@@ -93,9 +93,11 @@ def test_a_damaged_journal_is_reported_and_gives_no_wrong_byte(machine, damage):
     name = machine.leave_unstored()
     machine.crash()
     machine.continue_server()
-    (path,) = [path for path in machine.segments() if b"final" in path.read_bytes()]
+
+    # The journal may still have the records of an earlier attempt, whose calls waited.
+    path = [path for path in machine.segments() if b"final" in path.read_bytes()][-1]
     if damage == "changed":
-        path.write_bytes(path.read_bytes().replace(b"final", b"fatal"))
+        path.write_bytes(b"fatal".join(path.read_bytes().rsplit(b"final", 1)))
     else:
         segments.cut_short(path, b"final")
 
