@@ -415,7 +415,7 @@ impl ControlStream {
                 tokio::select! {
                     _ = beats.tick() => break,
                     () = self.store.await_outdated_report() => {
-                        return Err(FsError::new(ErrorCode::ErrorUnavailable, "the disks have changed: reporting anew"));
+                        return Err(FsError::new(ErrorCode::ErrorUnavailable, "the disks have changed: sending a new report"));
                     }
                     changed = self.store.next_reports() => send(frames, report(&changed, false)).await?,
                     _ = unsealed.tick() => self.report_matching(frames, |found| !found.sealed).await?,

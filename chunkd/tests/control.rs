@@ -372,6 +372,7 @@ async fn daemons_rewrite_a_chunk_independently_from_good_replicas_with_equal_res
     };
 
     let order = v1::GatherOrder {
+        class: 0,
         is_conversion: false,
         chunk: 20,
         epoch: 2,

@@ -8,6 +8,7 @@ use crate::backup::chunk_holds::HoldExpiry;
 use crate::backup::migration;
 use crate::backup::state::Backups;
 use crate::backup::tier_upkeep::TierUpkeep;
+use crate::chunks::classes::ClassCheck;
 use crate::chunks::compact::{self, Compactions, Compactor};
 use crate::chunks::convert::{Converter, Examiner};
 use crate::chunks::dead_bytes::{CutChunks, DeadByteCounter};
@@ -190,6 +191,7 @@ impl Term for Subsystems {
         jobs.spawn(CheckJob(Arc::clone(&self.fsck)));
         jobs.spawn(HealthLog(chunks()));
         jobs.spawn(PortCheck(chunks()));
+        jobs.spawn(ClassCheck(chunks()));
         jobs.spawn(Examiner(chunks()));
         jobs.spawn(Converter { manager: chunks(), tier_upkeep: Arc::clone(&self.tier_upkeep) });
         jobs.spawn(TierScrub::new(chunks()));

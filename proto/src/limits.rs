@@ -264,3 +264,6 @@ pub const ORDERS_AT_ONCE: usize = 64;
 /// The lock owner under which a session protects writes that its programs made under locks that they have
 /// released. It conflicts only with other sessions.
 pub const BUFFERED_WRITES_OWNER: u64 = u64::MAX - 1;
+
+/// The most seals that one heartbeat asks for.
+pub const WANTED_SEALS_MAX: usize = 256;

@@ -100,6 +100,8 @@ const fn cost(many_rows: bool) -> Cost {
 
 const FORMS: Feature = Feature { level: FeatureLevel::V6, name: crate::storage::FEATURE };
 
+const CLASSES: Feature = Feature { level: FeatureLevel::V8, name: "a storage class" };
+
 const OBJECT_LOCK: Feature = Feature { level: FeatureLevel::V7, name: crate::object_lock::FEATURE };
 
 fn conditional(expected: Option<v1::InodeVersion>) -> Execution {
@@ -110,6 +112,9 @@ fn conditional(expected: Option<v1::InodeVersion>) -> Execution {
 fn feature_of(set: &v1::SetAttr) -> Option<Feature> {
     if set.removes_acl {
         return Some(Feature { level: FeatureLevel::V8, name: "removing an ACL with a change of mode" });
+    }
+    if set.classes.is_some() {
+        return Some(CLASSES);
     }
     if set.sets_form() {
         return Some(FORMS);
@@ -259,7 +264,7 @@ impl mutation::Op {
                 idempotent: false,
                 execution: Execution { cost: Cost::ManyRows, full_disk: FullDisk::Refused, feature: None },
             },
-            Self::AllocChunks(_) => Description {
+            Self::AllocChunks(alloc) => Description {
                 names: [None, None],
                 changes: None,
                 reads: None,
@@ -268,9 +273,12 @@ impl mutation::Op {
                 destructive: false,
                 write_path: true,
                 idempotent: true,
-                execution: SMALL,
+                execution: Execution {
+                    feature: (alloc.class != 0 || alloc.is_strict).then_some(CLASSES),
+                    ..SMALL
+                },
             },
-            Self::Touch(_) => Description {
+            Self::Touch(touch) => Description {
                 names: [None, None],
                 // Access times recall no lease.
                 changes: None,
@@ -280,7 +288,7 @@ impl mutation::Op {
                 destructive: false,
                 write_path: false,
                 idempotent: true,
-                execution: SMALL,
+                execution: Execution { feature: touch.notes_reads.then_some(CLASSES), ..SMALL },
             },
             Self::Tree(op) => op.describe(),
             Self::ReserveInos(_) => Description {
@@ -391,6 +399,7 @@ impl system::Op {
             Self::ChangeAccess(op) if op.records_renewals() => (Cost::Bounded, Some(RENEWALS)),
             Self::ChangeSharing(op) if op.records_renewals_or_sign_outs() => (Cost::Bounded, Some(RENEWALS)),
             Self::ChangeAccess(_) => (Cost::Bounded, feature(FeatureLevel::V3, "access control")),
+            Self::ClearClasses(_) => (Cost::ManyRows, Some(CLASSES)),
             Self::SetMaintenance(_) => (Cost::Bounded, feature(FeatureLevel::V7, "stored maintenance")),
             Self::SetLockGrant(_) => (Cost::Bounded, Some(OBJECT_LOCK)),
             Self::ChangeSharing(op) => {

@@ -1,4 +1,4 @@
-//! Which data directories are draining or were removed: the file `DISKS` in each working one.
+//! The classes of the data directories, and which are draining or removed: the file `DISKS` in each working one.
 //!
 //! The settings may still list a removed directory, and a failed disk can record nothing of itself. A disk that
 //! was away has an older version of the file, so the highest version counts.
@@ -7,10 +7,11 @@ use super::identity::node_in;
 use crate::store::dirs::DataDir;
 use crate::store::durable;
 use dfs_env::disk::Disk;
+use dfs_proto::storage::StorageClass;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub const FILE: &str = "DISKS";
@@ -22,9 +23,21 @@ pub struct DiskStates {
     pub version: u64,
     pub draining: BTreeSet<PathBuf>,
     pub removed: BTreeSet<PathBuf>,
+    /// A disk that replaces another at its path gets the same class.
+    #[serde(default)]
+    pub classes: BTreeMap<PathBuf, String>,
 }
 
 impl DiskStates {
+    pub fn class_of(&self, dir: &Path) -> StorageClass {
+        self.classes.get(dir).and_then(|name| name.parse().ok()).unwrap_or_default()
+    }
+
+    pub fn set_class(&mut self, dir: &Path, class: StorageClass) {
+        self.classes.remove(dir);
+        self.classes.extend(class.name().map(|name| (dir.to_owned(), name)));
+    }
+
     /// A file that cannot be read counts as none. Blocks.
     pub fn read(disk: &dyn Disk, dirs: &[PathBuf]) -> Self {
         let read = |dir: &PathBuf| toml::from_slice::<Self>(&disk.read(&dir.join(FILE)).ok()?).ok();
@@ -78,7 +91,8 @@ mod tests {
         assert_eq!(DiskStates::read(&RealDisk, &paths), DiskStates::default());
 
         let old = DiskStates { version: 1, draining: ["/a".into()].into(), ..DiskStates::default() };
-        let new = DiskStates { version: 2, removed: ["/a".into()].into(), ..DiskStates::default() };
+        let mut new = DiskStates { version: 2, removed: ["/a".into()].into(), ..DiskStates::default() };
+        new.set_class(Path::new("/b \"c\".d"), "ssd".parse().unwrap());
         old.store(&RealDisk, &dirs).unwrap();
         new.store(&RealDisk, &dirs[1..2]).unwrap();
         std::fs::write(paths[2].join(FILE), "damaged").unwrap();

@@ -1,7 +1,7 @@
 //! Adds a data directory to a running daemon.
 //!
 //! Only who may write the daemon's settings can do that: the directory must be listed there, and have the file
-//! `NEW-DISK`. Whoever removes that file decides the outcome. The daemon does so as its last step before it uses
+//! `NEW-DISK`. The process that removes that file decides the outcome. The daemon does so as its last step before it uses
 //! the directory, and `dfs disk add` when it gives up waiting, before it restores the settings.
 
 use super::Disks;
@@ -12,8 +12,9 @@ use crate::data_dir::{erase, identity};
 use crate::store::dirs::DataDir;
 use crate::store::durable;
 use dfs_env::disk::OpenMode;
+use dfs_proto::FsError;
 use dfs_proto::access::REVOCATIONS_FILE;
-use dfs_proto::storage::NEW_DISK;
+use dfs_proto::storage::{NEW_DISK, StorageClass};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,6 +30,8 @@ enum AddError {
     Claim(#[from] StartError),
     #[error(transparent)]
     Disk(#[from] io::Error),
+    #[error(transparent)]
+    Class(#[from] FsError),
     #[error("this disk failed while the daemon was running: restart the daemon to use it again")]
     HasFailed,
 }
@@ -39,14 +42,18 @@ impl Disks {
         let env = &self.store.0.env;
         let disk = Arc::clone(&env.disk);
         let marker = path.join(NEW_DISK);
-        timeout(PROBE_TIMEOUT, env.blocking(move || disk.read(&marker))).await.ok()?.ok()?;
+        let marker = timeout(PROBE_TIMEOUT, env.blocking(move || disk.read(&marker))).await.ok()?.ok()?;
+        let marker = String::from_utf8_lossy(&marker);
+        let line = marker.split_once('\n').map(|(line, _)| line);
+        let class = line.and_then(|line| line.parse().ok());
+        let line_length = line.map_or(0, |line| line.len() as u64 + 1);
 
         let mut states = Arc::clone(&self.states).lock_owned().await;
         let this = Arc::clone(self);
         let claim = move || {
             Ok(this
-                .claim(&path, &mut states)
-                .inspect_err(|error| this.refuse(&path, error))
+                .claim(&path, class, &mut states)
+                .inspect_err(|error| this.refuse(&path, line_length, error))
                 .map(|claimed| (claimed, states)))
         };
         let (claimed, states) = env.blocking(claim).await.ok()?.ok()?;
@@ -61,10 +68,18 @@ impl Disks {
     }
 
     /// None: it is in use already. Blocks.
-    fn claim(&self, path: &Path, states: &mut DiskStates) -> Result<Option<(Arc<DataDir>, bool)>, AddError> {
+    fn claim(
+        &self,
+        path: &Path,
+        class: Option<StorageClass>,
+        states: &mut DiskStates,
+    ) -> Result<Option<(Arc<DataDir>, bool)>, AddError> {
         let disk = &*self.store.0.env.disk;
         let marker = path.join(NEW_DISK);
-        if self.store.0.dirs.find(path).is_some_and(|dir| dir.failure().is_none()) {
+        if let Some(dir) = self.store.0.dirs.find(path).filter(|dir| dir.failure().is_none()) {
+            if let Some(class) = class {
+                self.set_class(&dir, class, states)?;
+            }
             durable::remove(disk, &marker)?;
             return Ok(None);
         }
@@ -83,6 +98,7 @@ impl Disks {
             return Err(error);
         }
 
+        dir.set_class(class.unwrap_or(states.class_of(path)));
         self.announce(&dir, states);
         Ok(Some((dir, may_hold_chunks)))
     }
@@ -110,6 +126,7 @@ impl Disks {
         let recorded = self.record(states, &dirs, |states| {
             states.draining.remove(&dir.path);
             states.removed.remove(&dir.path);
+            states.set_class(&dir.path, dir.class());
         });
         if let Err(error) = recorded {
             tracing::warn!(%error, "cannot record the states of the disks");
@@ -123,9 +140,9 @@ impl Disks {
     }
 
     /// Writes the cause into the marker, unless that is gone. Blocks.
-    fn refuse(&self, path: &Path, error: &AddError) {
+    fn refuse(&self, path: &Path, offset: u64, error: &AddError) {
         tracing::error!(dir = %path.display(), %error, "cannot add this data directory");
         let marker = self.store.0.env.disk.open(&path.join(NEW_DISK), OpenMode::Write);
-        let _is_logged = marker.and_then(|marker| marker.write_all_at(error.to_string().as_bytes(), 0));
+        let _is_logged = marker.and_then(|marker| marker.write_all_at(error.to_string().as_bytes(), offset));
     }
 }

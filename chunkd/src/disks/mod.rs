@@ -19,6 +19,7 @@ use crate::store::Store;
 use crate::store::dirs::DataDir;
 use crate::store::load::LoadMeter;
 use dfs_proto::error::ErrorCode;
+use dfs_proto::storage::StorageClass;
 use dfs_proto::units::format_bytes;
 use dfs_proto::v1::{self, DiskChange};
 use dfs_proto::{FsError, FsResult};
@@ -71,6 +72,7 @@ impl Disks {
     ) -> Self {
         for dir in store.0.dirs.all() {
             dir.set_draining(states.draining.contains(&dir.path));
+            dir.set_class(states.class_of(&dir.path));
         }
 
         Self {
@@ -129,8 +131,11 @@ impl Disks {
     pub async fn change(self: &Arc<Self>, order: v1::DiskOrder) -> FsResult<()> {
         let mut states = Arc::clone(&self.states).lock_owned().await;
         let this = Arc::clone(self);
+        let is_removal = order.change() == DiskChange::Remove;
         self.store.0.env.blocking(move || Ok(this.apply(&order, &mut states))).await??;
-        self.store.forget_detached().await;
+        if is_removal {
+            self.store.forget_detached().await;
+        }
         self.changes.send_replace(());
         Ok(())
     }
@@ -151,6 +156,7 @@ impl Disks {
             }
             DiskChange::Undrain => self.set_draining(&dir, false, states),
             DiskChange::Remove => self.remove(&dir, order.has_failed, states),
+            DiskChange::SetClass => self.set_class(&dir, StorageClass(order.class), states),
             DiskChange::None => Err(refusal("this daemon does not support the command: upgrade dfs-chunkd")),
         }
     }
@@ -161,8 +167,7 @@ impl Disks {
         }
 
         let dirs = &self.store.0.dirs;
-        let others =
-            dirs.all().filter(|other| other.is_usable() && !other.is_draining() && other.path != dir.path);
+        let others = dirs.in_use().into_iter().filter(|other| other.path != dir.path);
         let Some(room) = others.map(|other| dirs.room(&other)).reduce(u64::saturating_add) else {
             return Err(refusal("the daemon has no other disk in use: add one, or run `dfs node drain`"));
         };
@@ -193,6 +198,13 @@ impl Disks {
         Ok(())
     }
 
+    fn set_class(&self, dir: &DataDir, class: StorageClass, states: &mut DiskStates) -> FsResult<()> {
+        self.record(states, &self.working_dirs(), |states| states.set_class(&dir.path, class))?;
+        self.store.set_class(dir, class);
+        tracing::info!(dir = %dir.path.display(), %class, "the class of a data directory was set");
+        Ok(())
+    }
+
     /// `may_lose_replicas`: the leader knows that it has failed.
     fn remove(&self, dir: &Arc<DataDir>, may_lose_replicas: bool, states: &mut DiskStates) -> FsResult<()> {
         let has_failed = dir.failure().is_some();
@@ -208,6 +220,7 @@ impl Disks {
         others.retain(|other| other.path != dir.path);
         self.record(states, &others, |states| {
             states.draining.remove(&dir.path);
+            states.classes.remove(&dir.path);
             states.removed.insert(dir.path.clone());
         })?;
 

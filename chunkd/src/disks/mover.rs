@@ -6,9 +6,13 @@ use crate::data_dir::backup_files::BackupFiles;
 use crate::data_dir::identity::first_chunk_file;
 use crate::store::dirs::DataDir;
 use dfs_proto::error::ErrorCode;
+use dfs_proto::limits::WANTED_SEALS_MAX;
+use dfs_proto::storage::StorageClass;
 use dfs_proto::{ChunkId, FsError, FsResult};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 /// The pause between two passes while a drain is incomplete, and otherwise.
@@ -24,8 +28,6 @@ const REST_MAX: Duration = Duration::from_secs(60);
 const MOVE_TIMEOUT: Duration = Duration::from_secs(600);
 /// A drain that has only waited for so many passes says what for.
 const WAITING_PASSES: u64 = 15;
-/// The most seals that one heartbeat asks for.
-const SEALS_MAX: usize = 256;
 
 impl Disks {
     pub(super) async fn keep_moving(&self) {
@@ -57,14 +59,14 @@ impl Disks {
     async fn drain(&self, dir: &Arc<DataDir>) -> DrainState {
         let contents = self.store.contents(dir);
         let open = contents.unsealed.iter().chain(&contents.duplicates);
-        self.wanted_seals.lock().extend(open.take(SEALS_MAX).map(|chunk| chunk.get()));
+        self.wanted_seals.lock().extend(open.take(WANTED_SEALS_MAX).map(|chunk| chunk.get()));
 
         let mut failure = None;
         for &(chunk, bytes) in &contents.sealed {
             if !dir.is_draining() || !dir.is_usable() {
                 return DrainState::default();
             }
-            if let Err(error) = self.move_off(chunk, bytes).await {
+            if let Err(error) = self.move_off(chunk, bytes, dir.class()).await {
                 let is_final = matches!(error.code, ErrorCode::ErrorNoSpace | ErrorCode::ErrorTimedOut);
                 failure = Some(error);
                 if is_final {
@@ -91,8 +93,8 @@ impl Disks {
         DrainState { is_complete: contents.is_empty() && failure.is_none(), obstacle, waiting_passes }
     }
 
-    async fn move_off(&self, chunk: ChunkId, bytes: u64) -> FsResult<()> {
-        let target = self.store.0.dirs.place(bytes)?;
+    async fn move_off(&self, chunk: ChunkId, bytes: u64, class: StorageClass) -> FsResult<()> {
+        let target = self.store.0.dirs.place_in(class, bytes, bytes)?;
         if target.is_draining() {
             return Err(FsError::new(ErrorCode::ErrorNoSpace, "no other disk works"));
         }
@@ -119,16 +121,27 @@ impl Disks {
         Err(FsError::new(ErrorCode::ErrorIo, text))
     }
 
-    /// Levels two disks. True: a chunk has moved.
+    /// Levels two disks of each class. True: a chunk has moved.
     async fn level(&self) -> bool {
-        let dirs: Vec<_> =
-            self.store.0.dirs.all().filter(|dir| dir.is_usable() && !dir.is_draining()).collect();
+        let mut classes = BTreeMap::<_, Vec<_>>::new();
+        for dir in self.store.0.dirs.in_use() {
+            classes.entry(dir.class()).or_default().push(dir);
+        }
+
+        let mut has_moved = false;
+        let changes = self.changes.subscribe();
+        for dirs in classes.values() {
+            has_moved |= self.level_class(dirs, &changes).await;
+        }
+        has_moved
+    }
+
+    async fn level_class(&self, dirs: &[Arc<DataDir>], changes: &watch::Receiver<()>) -> bool {
         let disks: Vec<_> = dirs.iter().map(|dir| (dir.space(), dir.used_bytes() > 0)).collect();
         let Some(plan) = Levelling::of(&disks) else { return false };
         let source = &dirs[plan.source];
         let target = &dirs[plan.target];
 
-        let changes = self.changes.subscribe();
         let mut has_moved = false;
         for (chunk, bytes) in self.store.contents(source).sealed {
             let is_outdated =

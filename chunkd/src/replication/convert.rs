@@ -118,6 +118,7 @@ impl Copier {
                         payload,
                         token,
                         capacity,
+                        class: gather.class,
                         ..AppendRequest::default()
                     };
                     replies.push(holders.forward(&target.address, request).await);

@@ -14,6 +14,7 @@ use dfs_env::Env;
 use dfs_proto::address::node_at;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::FETCH_PROGRESS_MS;
+use dfs_proto::storage::StorageClass;
 use dfs_proto::token::ClusterKey;
 use dfs_proto::{ByteLen, ChunkId, Epoch, FsError, FsResult, PROTOCOL_VERSION, v1};
 use parking_lot::Mutex;
@@ -59,6 +60,7 @@ pub(crate) struct TargetReplica {
     pub epoch: Epoch,
     pub capacity: ByteLen,
     pub length: u64,
+    pub class: StorageClass,
 }
 
 /// The outcome of starting a copy.
@@ -116,6 +118,7 @@ impl Copier {
             chunk: ChunkId(order.chunk),
             epoch: Epoch(order.epoch),
             capacity: ByteLen(order.capacity),
+            class: StorageClass(order.class),
             length: order.length,
         };
 
@@ -143,7 +146,11 @@ impl Copier {
             if !replace && let Some(settled) = self.find_good_replica(target).await? {
                 return Ok(CopyStart::Exists(settled));
             }
-            match self.store.draft(target.chunk, target.epoch, target.capacity, target.length).await {
+            match self
+                .store
+                .draft(target.chunk, target.epoch, target.capacity, target.length, target.class)
+                .await
+            {
                 // The order was repeated: the copy that is being made is the one that is wanted.
                 Err(error) if error.code == ErrorCode::ErrorBusy => {
                     replace = false;

@@ -16,6 +16,7 @@ use dfs_proto::limits::{
     BUSY_DISKS_MAX, CHECKSUM_UNIT, COMPACTION_BESIDE, DEFRAGMENT_SOURCES_MAX, FETCH_PROGRESS_MS,
     FETCH_TOKEN_MS, GATHER_PIECES_MAX, RECORD_MAX,
 };
+use dfs_proto::storage::StorageClass;
 use dfs_proto::storage::locator;
 use dfs_proto::{ByteLen, ChunkId, Epoch, FsError, FsResult, v1};
 use std::collections::BTreeMap;
@@ -176,6 +177,7 @@ impl Copier {
             epoch: Epoch(order.epoch),
             capacity: ByteLen(order.length),
             length: order.length,
+            class: StorageClass(order.class),
         };
 
         let settled = match self.begin(&target, false).await? {

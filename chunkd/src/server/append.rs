@@ -10,6 +10,7 @@ use crate::store::append::NewRecord;
 use crate::store::durable::WriteProgress;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::{APPEND_STREAM_REQUESTS, RECORD_MAX, REPLICAS_MAX};
+use dfs_proto::storage::StorageClass;
 use dfs_proto::{ByteLen, ByteOffset, ChunkId, Epoch, FsError, FsResult, InodeNo, v1};
 use dfs_telemetry::trace::Operation;
 use dfs_transport::chunk_stream::{FrameSender, Incoming};
@@ -210,6 +211,7 @@ fn new_record(request: v1::AppendRequest) -> NewRecord {
         checksums: request.checksums,
         payload: request.payload,
         capacity: ByteLen(request.capacity),
+        class: StorageClass(request.class),
     }
 }
 

@@ -9,6 +9,7 @@ use dfs_env::defect::{self, Defect};
 use dfs_proto::checksum::units_match;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::{CHUNK_SIZE_MAX, RECORD_MAX};
+use dfs_proto::storage::StorageClass;
 use dfs_proto::{ByteLen, ByteOffset, Epoch, FsResult, InodeNo};
 use std::io::ErrorKind::{QuotaExceeded, StorageFull};
 use std::io::IoSlice;
@@ -32,6 +33,7 @@ pub struct NewRecord {
     pub payload: Bytes,
     /// Payload bytes that the chunk may hold: kept when this record creates it.
     pub capacity: ByteLen,
+    pub class: StorageClass,
 }
 
 impl NewRecord {
@@ -144,7 +146,7 @@ impl Chunk {
     fn reserve_space(&self, state: &mut ChunkState, record: &NewRecord, length: u64) -> FsResult<()> {
         let bytes = length + (RECORD_HEADER_MAX + FILE_HEADER) as u64;
         if state.phase == Phase::Absent {
-            return self.create(state, record.epoch, record.capacity, Some(bytes));
+            return self.create(state, record.epoch, record.capacity, record.class, Some(bytes));
         }
         let Some((dir, _)) = &state.place else {
             return Err(self.error(ErrorCode::ErrorIo, "it has no file in any data directory"));
@@ -311,11 +313,12 @@ impl Chunk {
         state: &mut ChunkState,
         epoch: Epoch,
         capacity: ByteLen,
+        class: StorageClass,
         required_bytes: Option<u64>,
     ) -> FsResult<()> {
         let disk = &*self.shared.env.disk;
         loop {
-            let dir = self.shared.dirs.place(capacity.get())?;
+            let dir = self.shared.dirs.place_in(class, required_bytes.unwrap_or(0), capacity.get())?;
             if let Some(bytes) = required_bytes {
                 self.shared.dirs.admit_for(self.id, &dir, bytes)?;
             }
@@ -340,6 +343,7 @@ impl Chunk {
             match created {
                 Ok(file) => {
                     dir.account(FILE_HEADER as u64, 0);
+                    let has_spilled = class != StorageClass::NONE && class != dir.class();
                     let mut here = self.state.lock();
                     here.phase = Phase::Open;
                     here.place = Some((dir, path));
@@ -350,7 +354,11 @@ impl Chunk {
                     here.file_bytes = FILE_HEADER as u64;
                     *state = here.clone();
                     drop(here);
+
                     self.note_open_file();
+                    if has_spilled {
+                        self.shared.note(self.id);
+                    }
                     return Ok(());
                 }
                 Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {

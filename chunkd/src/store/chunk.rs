@@ -195,6 +195,7 @@ impl Chunk {
             sealed: state.phase == Phase::Sealed,
             damaged: damaged || hangs,
             away: hangs && !damaged,
+            class: dir.map_or(0, |dir| dir.class().0),
         })
     }
 

@@ -24,6 +24,7 @@ use dfs_chunkfile::Piece;
 use dfs_env::Env;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::SERVED_LATELY_MS;
+use dfs_proto::storage::StorageClass;
 use dfs_proto::{ByteLen, ChunkId, Epoch, FsError, FsResult, v1};
 use dirs::{DataDir, Dirs, chunk_of};
 use disk_watchdog::DiskWatchdog;
@@ -383,9 +384,10 @@ impl Store {
         epoch: Epoch,
         capacity: ByteLen,
         length: u64,
+        class: StorageClass,
     ) -> FsResult<StagedReplica> {
         let shared = Arc::clone(&self.0);
-        self.0.env.blocking(move || Ok(shared.draft(id, epoch, capacity, length))).await?
+        self.0.env.blocking(move || Ok(shared.draft(id, epoch, capacity, length, class))).await?
     }
 
     /// Queues a report of this chunk's replica for the master.

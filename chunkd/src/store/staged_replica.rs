@@ -21,6 +21,7 @@ use dfs_env::disk::OpenMode;
 use dfs_proto::checksum::units_match;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::{FETCH_BYTES, FETCH_RECORDS, RECORD_MAX};
+use dfs_proto::storage::StorageClass;
 use dfs_proto::{ByteLen, ByteOffset, ChunkId, Epoch, FsError, FsResult, InodeNo, v1};
 use std::io::IoSlice;
 use std::path::PathBuf;
@@ -58,16 +59,18 @@ impl StoreContext {
         epoch: Epoch,
         capacity: ByteLen,
         length: u64,
+        class: StorageClass,
     ) -> FsResult<StagedReplica> {
         // In the chunk's current directory, a rename replaces it atomically. Both files exist until then; if
         // they do not fit, another directory may have space.
         let here = self.chunks.lock().get(&id).and_then(|chunk| chunk.snapshot().place);
         let may = |dir: &DataDir| {
-            dir.failure().is_none() && !dir.is_draining() && self.dirs.admit(dir, length).is_ok()
+            let has_class = class == StorageClass::NONE || dir.class() == class;
+            has_class && dir.failure().is_none() && !dir.is_draining() && self.dirs.admit(dir, length).is_ok()
         };
         let dir = match here.filter(|(dir, _)| may(dir)) {
             Some((dir, _)) => dir,
-            None => self.dirs.place(length)?,
+            None => self.dirs.place_in(class, length, length)?,
         };
         self.draft_in(dir, id, epoch, capacity, length)
     }

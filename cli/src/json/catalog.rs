@@ -51,6 +51,7 @@ const COMMANDS: &[(&str, Describe)] = &[
     ("disk drain", one::<DiskChange>),
     ("disk ls", one::<Vec<Disk>>),
     ("disk remove", one::<DiskChange>),
+    ("disk set", one::<DiskClass>),
     ("disk undrain", one::<DiskChange>),
     ("doctor", one::<Diagnosis>),
     ("du", one::<Usages>),

@@ -3,6 +3,7 @@
 use super::values::if_set;
 use crate::format;
 use dfs_client::v1;
+use dfs_proto::storage::StorageClass;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -15,6 +16,8 @@ pub struct Disk {
     pub host: String,
     /// The directory.
     pub path: String,
+    /// Its storage class, if it has one.
+    pub class: Option<String>,
     /// `in use`, `draining`, `drained`, `failed`, or `unknown` while its daemon is silent.
     pub state: &'static str,
     /// Why it has failed, or what its drain waits for.
@@ -42,6 +45,7 @@ impl From<&v1::Disk> for Disk {
             state: disk.state(),
             problem: if_set(&dir.problem),
             path: dir.path,
+            class: StorageClass(dir.class).name(),
             total_bytes: dir.total_bytes,
             used_bytes: dir.used_bytes,
             free_bytes: dir.free_bytes,
@@ -68,4 +72,15 @@ pub struct DiskChange {
     pub path: String,
     /// `in use`, `draining`, `drained` or `removed`.
     pub state: &'static str,
+}
+
+/// A disk whose class was set.
+#[derive(Serialize, JsonSchema)]
+pub struct DiskClass {
+    /// Its daemon's id.
+    pub node: String,
+    /// The directory.
+    pub path: String,
+    /// Its storage class, if it has one.
+    pub class: Option<String>,
 }

@@ -193,6 +193,13 @@ impl Cache {
         }
     }
 
+    /// Applies a read that was reported for the storage policy.
+    pub fn set_read_time(&self, ino: InodeNo, read_s: u32) {
+        if let Some(known) = self.attr_shard(ino).peek_mut(&ino.get()) {
+            known.attr.read_s = read_s;
+        }
+    }
+
     /// The cached attributes of an inode and how long they remain valid.
     #[must_use]
     pub fn attr(&self, ino: InodeNo) -> Option<(Attr, Duration)> {

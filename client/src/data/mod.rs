@@ -277,7 +277,9 @@ impl DataPlane {
     pub fn set_policy(&self, ino: InodeNo, attr: &Attr, defaults: crate::master::Defaults) {
         let replicas = if attr.replicas == 0 { defaults.replicas } else { attr.replicas };
         let chunk_size = if attr.chunk_size == 0 { defaults.chunk_size } else { attr.chunk_size };
-        self.writer.set_policy(ino, PoolPolicy { replicas, chunk_size, min_replicas: attr.min_replicas });
+        let dfs_proto::v1::ClassPolicy { class, is_strict, .. } = attr.classes.unwrap_or_default();
+        let policy = PoolPolicy { replicas, chunk_size, min_replicas: attr.min_replicas, class, is_strict };
+        self.writer.set_policy(ino, policy);
     }
 
     /// Reads `[offset, offset + len)` from the version in `attr` or a later one, up to the size in `attr`

@@ -299,6 +299,7 @@ impl History<'_> {
             SetAttr { chunk_size, ..unchanged },
             SetAttr { erasure: form.erasure, ..unchanged },
             SetAttr { tier: form.tier, ..unchanged },
+            SetAttr { classes: form.classes, ..unchanged },
         ];
         for change in changes {
             if change != unchanged {

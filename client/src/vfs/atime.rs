@@ -1,12 +1,12 @@
 //! Access times: relatime semantics (mount(8)), sent lazily in batches. An update recalls no lease and
-//! advances no version.
+//! advances no version. The reads that a storage policy counts are sent in the same way, also with `noatime`.
 
 use super::{Client, ClientState, OpenFile, own_cred};
 use dfs_proto::InodeNo;
 use dfs_proto::posix::attr::FLAG_NOATIME;
 use dfs_proto::v1::{self, Attr, Kind, Timestamp, TouchItem, mutation};
 use parking_lot::{Mutex, MutexGuard};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
 /// A read moves the access time at least this often, in seconds.
@@ -21,6 +21,8 @@ const BATCH_MAX: usize = 1024;
 #[derive(Default)]
 pub(super) struct Atimes {
     waiting: Mutex<BTreeMap<InodeNo, TouchItem>>,
+    /// The files whose storage policy counts the read.
+    counted: Mutex<BTreeSet<u64>>,
 }
 
 impl Atimes {
@@ -81,10 +83,14 @@ fn is_old(atime: Timestamp, now: Timestamp) -> bool {
 impl Client {
     /// Whether a file open for reading has an access time that is a day old and stays so until a read reaches
     /// this client. A caller that serves reads itself must pass the next one on. Otherwise a file that is
-    /// read every day would look unused.
+    /// read every day would look unused. The same holds for a read that its storage policy counts.
     #[must_use]
     pub fn wants_a_read(&self, file: &OpenFile) -> bool {
         let inner = &self.inner;
+        if file.flags.read && inner.cache.attr(file.ino).is_some_and(|(attr, _)| inner.must_note_read(&attr))
+        {
+            return true;
+        }
         if inner.config.noatime
             || !file.flags.read
             || !file.ino.is_live()
@@ -133,11 +139,44 @@ impl ClientState {
         }
     }
 
+    /// Whether a file's storage policy counts reads, and the master knows of no recent one.
+    fn must_note_read(&self, attr: &Attr) -> bool {
+        attr.read_interval_s().is_some()
+            && InodeNo(attr.ino).is_live()
+            && attr.read_until_s() <= self.master.now().seconds
+    }
+
+    /// Keeps a file from becoming cold.
+    pub fn note_read(&self, attr: &Attr) {
+        if self.must_note_read(attr) {
+            let mut counted = self.atimes.counted.lock();
+            if counted.len() < WAITING_MAX {
+                counted.insert(attr.ino);
+            }
+        }
+    }
+
+    async fn send_counted_reads(&self) {
+        let counted = std::mem::take(&mut *self.atimes.counted.lock());
+        let items: Vec<_> =
+            counted.into_iter().map(|ino| TouchItem { ino, ..TouchItem::default() }).collect();
+        for batch in items.chunks(BATCH_MAX) {
+            let now_s = u32::try_from(self.master.now().seconds).unwrap_or(u32::MAX);
+            let touch = mutation::Op::Touch(v1::Touch { items: batch.to_vec(), notes_reads: true });
+            match self.master.mutate(&own_cred(), touch).await {
+                Ok(_) => batch.iter().for_each(|item| self.cache.set_read_time(InodeNo(item.ino), now_s)),
+                Err(error) => tracing::debug!(%error, "the times of reads were not saved"),
+            }
+        }
+    }
+
     /// Sends the pending access times. This is best effort: those in a failed message are lost, and the
     /// failure is logged.
     pub async fn send_atimes(&self) {
+        self.send_counted_reads().await;
+
         for batch in self.atimes.all().chunks(BATCH_MAX) {
-            let touch = mutation::Op::Touch(v1::Touch { items: batch.to_vec() });
+            let touch = mutation::Op::Touch(v1::Touch { items: batch.to_vec(), notes_reads: false });
             let answer = self.master.mutate(&own_cred(), touch).await;
             if let Err(error) = &answer {
                 tracing::debug!(%error, "access times were not saved");

@@ -267,9 +267,6 @@ impl Client {
     }
 
     fn start_atime_task(&self) {
-        if self.inner.config.noatime {
-            return;
-        }
         // A weak reference: the last clone of the client ends the task.
         let inner = Arc::downgrade(&self.inner);
         tokio::spawn(async move {

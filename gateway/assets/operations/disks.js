@@ -40,6 +40,7 @@ export function disks({ disks: all }) {
   const rows = byHost.map((disk) => [
     h("span", { title: disk.id }, disk.host),
     disk.path,
+    disk.class ?? "–",
     h("span", {}, badge(TONES[disk.state] ?? "", disk.state), disk.problem && ` ${disk.problem}`),
     size(disk.used),
     size(disk.free),
@@ -55,6 +56,7 @@ export function disks({ disks: all }) {
       [
         "Host",
         ["Directory", "wide"],
+        "Class",
         "State",
         ["Used", "right"],
         ["Free", "right"],

@@ -293,7 +293,15 @@ async fn mark_implicit(dir: &Inode) -> FsResult<()> {
 
 fn has_policy_of(dir: &Attr, parent: &Attr) -> bool {
     let policy = |attr: &Attr| {
-        (attr.replicas, attr.min_replicas, attr.erasure, attr.tier, attr.versions, attr.has_default_acl)
+        (
+            attr.replicas,
+            attr.min_replicas,
+            attr.erasure,
+            attr.tier,
+            attr.classes,
+            attr.versions,
+            attr.has_default_acl,
+        )
     };
     dir.kind() == Kind::Dir && policy(dir) == policy(parent)
 }

@@ -1,5 +1,6 @@
 //! Chunk allocation: chooses the daemons for a client's new chunks and enforces the write quorum.
 
+use super::classes;
 use super::manager::ChunkManager;
 use super::nodes::PendingReplicas;
 use super::placement::{Candidate, NoPlace, min_free_space};
@@ -11,9 +12,13 @@ use super::write_quorum;
 use crate::state;
 use dfs_env::defect::{self, Defect};
 use dfs_proto::limits::{ALLOC_CHUNKS_MAX, NODE_SUSPECT_MS, REPLICAS_MAX};
+use dfs_proto::storage::StorageClass;
 use dfs_proto::v1::{self, ErrorCode};
 use dfs_proto::{ByteLen, FsError, NodeId};
 use std::time::Duration;
+
+/// How long after an election the daemons are expected to attach.
+const ARRIVAL_TIME: Duration = Duration::from_millis(NODE_SUSPECT_MS);
 
 /// Chooses daemons for the chunks that are to be allocated. Keep the result until that is applied.
 pub(crate) async fn place(
@@ -30,6 +35,25 @@ pub(crate) async fn place(
     let mut candidates = await_candidates(manager, replicas as usize, capacity).await;
     let quorum = write_quorum::required(manager, own, replicas);
     let replicas = replicas as usize;
+
+    let class = StorageClass(alloc.class);
+    if class != StorageClass::NONE {
+        let policy = (class, alloc.is_strict);
+        let in_class = || classes::candidates_for_appends(manager, policy, capacity, (replicas, quorum));
+        if in_class().is_none() && manager.now() < manager.leader.elected + ARRIVAL_TIME {
+            // The daemons of this class may be the last to find a new leader.
+            let _in_time = tokio::time::timeout(ARRIVAL_TIME, manager.nodes.await_arrivals()).await;
+        }
+
+        match in_class() {
+            Some(own) => candidates = own,
+            None if alloc.is_strict => return Err(class_is_full(manager, class)),
+            None => {
+                manager.classes.note_full(class, manager.now());
+                alloc.class = 0;
+            }
+        }
+    }
 
     let mut stripes = Stripes::beside(&std::mem::take(&mut alloc.placements));
     for _ in 0..alloc.count {
@@ -58,6 +82,19 @@ pub(crate) async fn place(
     let chosen = alloc.placements.iter().flat_map(|placement| &placement.nodes).copied().map(NodeId);
     let drained = || FsError::new(ErrorCode::ErrorNoNodes, "a chosen chunk daemon has just been drained");
     manager.nodes.begin_replicas(chosen).ok_or_else(drained)
+}
+
+/// The error for a strict policy. The write waits if a daemon may return, or removed data may leave the class.
+fn class_is_full(manager: &ChunkManager, class: StorageClass) -> FsError {
+    manager.classes.note_full(class, manager.now());
+    manager.scanner.request_scan();
+
+    let own = manager.nodes.candidates_in(class, ByteLen(0));
+    let may_help = own.iter().any(|one| !one.is_open() && !one.draining)
+        || manager.leader.master.tree().trash_bytes > 0
+        || manager.space.is_freeing(manager.now());
+    let code = if may_help { ErrorCode::ErrorNoNodes } else { ErrorCode::ErrorNoSpace };
+    FsError::new(code, format!("class {class} lacks space on enough hosts, and the policy is strict"))
 }
 
 /// Why only `possible` replicas can be placed: for lack of space if enough daemons are up, else for lack of
@@ -127,7 +164,7 @@ async fn await_candidates(manager: &ChunkManager, replicas: usize, capacity: Byt
         let candidates = manager.nodes.candidates_for(min_free_space(capacity));
         let up = candidates.iter().filter(|candidate| candidate.is_open()).count();
         let waited = manager.now().saturating_sub(manager.leader.elected);
-        let left = Duration::from_millis(NODE_SUSPECT_MS).saturating_sub(waited);
+        let left = ARRIVAL_TIME.saturating_sub(waited);
         if up >= replicas || left.is_zero() {
             return candidates;
         }

@@ -1,5 +1,6 @@
 //! The chunk manager: the leader's in-memory state for chunks, and its interface to client sessions.
 
+use super::classes::Classes;
 use super::convert::Conversions;
 use super::nodes::Nodes;
 use super::nodes::admission::Refusals;
@@ -71,6 +72,7 @@ pub struct ChunkManager {
     pub(super) report_turn: Semaphore,
     /// The buckets, and whether each can be reached.
     pub tiers: Tiers,
+    pub classes: Classes,
     pub space: SpaceCounts,
     pub waiting_writes: WaitingWrites,
     /// The chunks that are being rewritten.
@@ -100,6 +102,7 @@ impl ChunkManager {
             placement: Box::new(Spread),
             report_turn: Semaphore::new(1),
             tiers: Tiers::default(),
+            classes: Classes::default(),
             space: SpaceCounts::new(elected),
             waiting_writes: WaitingWrites::default(),
             rewrites: Rewrites::default(),

@@ -6,6 +6,7 @@
 //! trait `SessionView`.
 
 pub(crate) mod allocate;
+pub(crate) mod classes;
 pub mod compact;
 pub(crate) mod convert;
 pub mod dead_bytes;

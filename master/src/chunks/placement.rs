@@ -19,7 +19,7 @@ pub struct Holder {
     pub in_maintenance: bool,
     /// It has sent a full chunk report since it attached.
     pub reported: bool,
-    /// How full it is, in thousandths.
+    /// How full its disks of the chunk's class are, in thousandths.
     pub fill: u64,
 }
 

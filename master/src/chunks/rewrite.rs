@@ -13,12 +13,13 @@ use super::placement::{Candidate, Health, Holder};
 use super::recovery::plan::UrgentChunks;
 use super::replicas::record_replica_error;
 use super::task_queue::Task;
-use super::{compact, repair, stripe, write_quorum};
+use super::{classes, compact, repair, stripe, write_quorum};
 use crate::leader::context::cause_of;
 use crate::leader::job::record_error;
 use crate::leader::{LeaderError, NotLeading};
 use dfs_env::defect::{self, Defect};
 use dfs_proto::limits::{GATHER_PIECE_MS, SEAL_WAIT_MS};
+use dfs_proto::storage::StorageClass;
 use dfs_proto::v1::{self, ChunkState, ErrorCode, OrderDone, order, system, system_answer};
 use dfs_proto::{ByteLen, ChunkId, Epoch, NodeId};
 use parking_lot::{Mutex, MutexGuard};
@@ -122,8 +123,7 @@ pub async fn build<'t>(
     let data_key = spec.sources.first().map_or(0, |chunk| chunk.data_key);
     let new_chunk = reserve(manager, spec, data_key).await?;
 
-    let order =
-        gather_order(manager, new_chunk.id, spec, manager.leader.master.settings.compaction_bandwidth);
+    let order = gather_order(manager, &new_chunk, spec, manager.leader.master.settings.compaction_bandwidth);
     if let Err(error) = build_replicas(&new_chunk, order).await {
         new_chunk.abandon().await?;
         return Err(error);
@@ -137,7 +137,9 @@ pub async fn reserve<'t>(
     spec: &ChunkSpec<'_>,
     data_key: u32,
 ) -> Result<RewrittenChunk<'t>, RewriteError> {
-    let Some(nodes) = choose_daemons(manager, spec) else {
+    let class = spec.sources.first().map(ChunkState::storage_class).unwrap_or_default();
+    let (class, candidates) = candidates_preferring(manager, spec, class, ByteLen(0), spec.replicas as usize);
+    let Some(nodes) = choose_daemons(manager, spec, &candidates) else {
         tracing::debug!(
             chunk = spec.sources.first().map(|chunk| chunk.chunk),
             "no chunk daemon can take the rewritten data"
@@ -169,6 +171,7 @@ pub async fn reserve<'t>(
             nodes,
             replicas: spec.replicas,
             data_key,
+            class: class.0,
             former_form: spec.sources.iter().map(ChunkState::attained_form).min().flatten(),
             ..v1::NewChunk::default()
         },
@@ -225,9 +228,27 @@ fn headroom_for(manager: &ChunkManager, sources: &[ChunkState]) -> BTreeMap<Node
     common.into_iter().filter_map(headroom).filter(|(_, bytes)| *bytes > 0).collect()
 }
 
+/// The daemons of a class for so many replicas or fragments. If it lacks space, then all daemons, and no class.
+/// `least`: the length of a fragment; 0 for replicas.
+pub fn candidates_preferring(
+    manager: &ChunkManager,
+    spec: &ChunkSpec<'_>,
+    class: StorageClass,
+    least: ByteLen,
+    count: usize,
+) -> (StorageClass, Vec<Candidate>) {
+    let length = if least.get() == 0 { spec.length } else { least.get() };
+    if class != StorageClass::NONE
+        && let Some(own) = classes::candidates_for_copy(manager, class, length, count)
+    {
+        return (class, own);
+    }
+    (StorageClass::NONE, candidates(manager, spec.sources, least))
+}
+
 /// The daemons for a copy of these chunks, with all the space that it may use. `least`: what it needs in one
 /// directory.
-pub fn candidates(manager: &ChunkManager, sources: &[ChunkState], least: ByteLen) -> Vec<Candidate> {
+fn candidates(manager: &ChunkManager, sources: &[ChunkState], least: ByteLen) -> Vec<Candidate> {
     let headroom = headroom_for(manager, sources);
     let mut candidates = manager.nodes.candidates_for(if headroom.is_empty() { least } else { ByteLen(0) });
     for candidate in &mut candidates {
@@ -278,7 +299,11 @@ impl RewrittenChunk<'_> {
     }
 }
 
-fn choose_daemons(manager: &ChunkManager, spec: &ChunkSpec<'_>) -> Option<Vec<NodeId>> {
+fn choose_daemons(
+    manager: &ChunkManager,
+    spec: &ChunkSpec<'_>,
+    candidates: &[Candidate],
+) -> Option<Vec<NodeId>> {
     let first = spec.sources.first().filter(|_| spec.length > 0)?;
     let good = |chunk: &ChunkState| {
         // I16: data leaves fragments or a tier only for all its replicas.
@@ -302,7 +327,7 @@ fn choose_daemons(manager: &ChunkManager, spec: &ChunkSpec<'_>) -> Option<Vec<No
         &ChunkState { wanted_replicas: spec.replicas, ..first.clone() },
         &manager.nodes.holders(first),
         spec.sources.iter().map(good).max().unwrap_or(0),
-        &candidates(manager, spec.sources, ByteLen(0)),
+        candidates,
         &*manager.placement,
         ByteLen(spec.length),
         &mut random,
@@ -312,7 +337,7 @@ fn choose_daemons(manager: &ChunkManager, spec: &ChunkSpec<'_>) -> Option<Vec<No
 /// Describes a new chunk's contents to a daemon, which may copy `limit` bytes a second.
 pub fn gather_order(
     manager: &ChunkManager,
-    id: ChunkId,
+    new_chunk: &RewrittenChunk<'_>,
     spec: &ChunkSpec<'_>,
     limit: u64,
 ) -> v1::GatherOrder {
@@ -328,7 +353,8 @@ pub fn gather_order(
     let wait = repair::transfer_timeout(spec.length, limit)
         + Duration::from_millis(GATHER_PIECE_MS * spec.pieces.len() as u64);
     v1::GatherOrder {
-        chunk: id.get(),
+        chunk: new_chunk.id.get(),
+        class: new_chunk.description.class,
         epoch: Epoch::FIRST.next().get(),
         length: spec.length,
         sources: spec.sources.iter().map(source).collect(),

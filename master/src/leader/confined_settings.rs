@@ -17,6 +17,8 @@ pub struct ConfinedSettings {
     pub scheduled_max: u32,
     #[serde(deserialize_with = "dfs_env::settings::one_or_many")]
     pub tiers: Vec<String>,
+    #[serde(deserialize_with = "dfs_env::settings::one_or_many")]
+    pub classes: Vec<String>,
 }
 
 impl Default for ConfinedSettings {
@@ -31,6 +33,7 @@ impl Default for ConfinedSettings {
             versions_max: 100,
             scheduled_max: 366,
             tiers: Vec::new(),
+            classes: Vec::new(),
         }
     }
 }

@@ -346,6 +346,7 @@ fn apply_system(s: &mut ApplyContext<'_>, op: &v1::System) -> OpResult<system_an
         Some(system::Op::SetWishes(op)) => replication_factor::set(s, op),
         Some(system::Op::Reviewed(op)) => replication_factor::complete(s, op),
         Some(system::Op::Relocate(op)) => compact::relocate(s, op),
+        Some(system::Op::ClearClasses(op)) => ops::chunks::forms::clear_classes(s, op),
         Some(system::Op::CountDead(op)) => data::dead_bytes::count(s, op),
         Some(system::Op::Defragment(op)) => defragment::defragment(s, op),
         Some(system::Op::TreeStep(op)) => ops::tree::step(s, op).map(system_answer::Body::Tree),

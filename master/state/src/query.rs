@@ -369,6 +369,7 @@ pub fn chunk_access(tx: &Tx<'_>, state: &ChunkState) -> io::Result<ChunkAccess> 
         wanted_replicas: state.wanted_replicas,
         form: state.form,
         nonce: state.nonce,
+        class: state.class,
         key: (state.data_key != 0).then(|| v1::DataKey { id: state.data_key, ..v1::DataKey::default() }),
     })
 }

@@ -114,6 +114,7 @@ fn report(memory: &Memory) -> Vec<ChunkFound> {
         .lengths
         .iter()
         .map(|(chunk, length)| ChunkFound {
+            class: 0,
             chunk: *chunk,
             epoch: 1,
             length: *length,

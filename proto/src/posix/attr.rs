@@ -34,19 +34,20 @@ impl crate::v1::SetAttr {
             || self.sets_form()
     }
 
-    /// Whether it changes the erasure or tier policy.
+    /// Whether it changes the erasure, tier or class policy.
     #[must_use]
     pub const fn sets_form(&self) -> bool {
-        self.erasure.is_some() || self.tier.is_some()
+        self.erasure.is_some() || self.tier.is_some() || self.classes.is_some()
     }
 
-    /// The change that gives `target` the erasure and tier policy of `source`.
+    /// The change that gives `target` the erasure, tier and class policy of `source`.
     #[must_use]
     pub fn copying_form(source: &Attr, target: &Attr) -> Self {
         Self {
             ino: target.ino,
             erasure: (source.erasure != target.erasure).then(|| source.erasure.unwrap_or_default()),
             tier: (source.tier != target.tier).then(|| source.tier.unwrap_or_default()),
+            classes: (source.classes != target.classes).then(|| source.classes.unwrap_or_default()),
             ..Self::default()
         }
     }
@@ -156,6 +157,8 @@ impl Attr {
             versions: self.versions,
             erasure: self.erasure,
             tier: self.tier,
+            classes: self.classes,
+            read_s: 0,
             has_snapshots: false,
             renamed_s: 0,
             is_merged: false,

@@ -3,6 +3,7 @@
 //! Fragments are contiguous: data fragment i is the i-th part of the chunk, padded with zeros. Their ids
 //! follow the chunk's.
 
+use super::StorageClass;
 use crate::ChunkId;
 use crate::v1::{ChunkState, ErasurePolicy, Form, FormUsage, StorageReport};
 use std::fmt;
@@ -74,6 +75,11 @@ impl ChunkState {
     }
 
     #[must_use]
+    pub const fn storage_class(&self) -> StorageClass {
+        StorageClass(self.class)
+    }
+
+    #[must_use]
     pub const fn is_fragment(&self) -> bool {
         self.fragment_of != 0
     }
@@ -101,13 +107,14 @@ impl ChunkState {
             logical_bytes,
             local_bytes: self.local_bytes(stored),
             tier_bytes,
+            class: self.class,
         }
     }
 }
 
-/// Adds to the entry of the same form in a sorted list.
+/// Adds to the entry of the same form and class in a sorted list.
 pub fn add_usage(all: &mut Vec<FormUsage>, more: FormUsage) {
-    match all.binary_search_by_key(&more.form, |usage| usage.form) {
+    match all.binary_search_by_key(&(more.form, more.class), |usage| (usage.form, usage.class)) {
         Ok(at) => {
             all[at].logical_bytes += more.logical_bytes;
             all[at].local_bytes += more.local_bytes;

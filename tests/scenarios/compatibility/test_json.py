@@ -29,7 +29,7 @@ MIRROR_COMMANDS = {f"mirror {name}" for name in ("promote", "run", "status", "ve
 # This one needs a mount, so disk_cache/reads checks it.
 CHECKED_ELSEWHERE = {*MIRROR_COMMANDS, "cache warm"}
 # These need several disks, so machines/disk_commands checks them.
-CHECKED_ELSEWHERE |= {f"disk {name}" for name in ("add", "drain", "ls", "remove", "undrain")}
+CHECKED_ELSEWHERE |= {f"disk {name}" for name in ("add", "drain", "ls", "remove", "set", "undrain")}
 # No tour gives these a value. A tree has no targets, and the errors need a long outage of a bucket.
 WITHOUT_VALUE = {"Tree.target", "Tier.error", "Conversion.error"}
 # These belong to commands, flags and states that have scenarios of their own.

@@ -9,6 +9,7 @@ use crate::store::chunk::Chunk;
 use crate::store::commands::CommandOutcome;
 use crate::store::queue::{ChunkCommand, Job};
 use dfs_proto::FsResult;
+use dfs_proto::storage::StorageClass;
 use futures::future::join_all;
 use std::path::Path;
 use std::sync::Arc;
@@ -80,6 +81,14 @@ impl Store {
 
         if !waits.is_empty() {
             let _goes_on = tokio::time::timeout(self.patience(), join_all(waits)).await;
+            self.0.reports_outdated.notify_one();
+        }
+    }
+
+    /// The leader compares the new class with that of each chunk on the disk.
+    pub(crate) fn set_class(&self, dir: &DataDir, class: StorageClass) {
+        if dir.class() != class {
+            dir.set_class(class);
             self.0.reports_outdated.notify_one();
         }
     }

@@ -1,7 +1,8 @@
-//! Data directories: chunk file placement, free space accounting and failed disks.
+//! Data directories: free space accounting and failed disks.
 
 mod membership;
 pub mod moves;
+mod placement;
 
 use super::disk_watchdog::{DiskWatchdog, HUNG};
 use super::durable;
@@ -9,11 +10,11 @@ use dfs_env::disk::Space;
 use dfs_env::{Env, LogRateLimit};
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::SYNCS_AT_ONCE;
+use dfs_proto::storage::StorageClass;
 use dfs_proto::{ChunkId, FsError, FsResult, v1};
 use dfs_telemetry::Counter;
 use parking_lot::Mutex;
 use std::any::Any;
-use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -30,8 +31,6 @@ pub const PATIENCE_MS: u64 = 1_500;
 const HEADROOM_MAX: u64 = 256 << 20;
 /// A disk is busy for this long after a file on it has grown.
 const BUSY_FOR: Duration = Duration::from_secs(1);
-/// A disk gets no new chunks while another has this many times its free space.
-const FREE_SPACE_RATIO: u64 = 8;
 /// Many more chunks than a leader builds at once.
 const HEADROOM_CHUNKS: usize = 256;
 
@@ -74,6 +73,7 @@ pub struct DataDir {
     unread: AtomicBool,
     /// Its chunks are being moved to the other directories.
     draining: AtomicBool,
+    class: AtomicU64,
     /// It was removed or replaced, so its path may lead to another disk. It also counts as failed.
     detached: AtomicBool,
     /// The disk's errors and the damaged replicas that were found on it.
@@ -137,6 +137,7 @@ impl DataDir {
             estimate,
             unread: AtomicBool::new(false),
             draining: AtomicBool::new(false),
+            class: AtomicU64::new(0),
             detached: AtomicBool::new(false),
             errors: Counter::default(),
             reads: DiskWatchdog::default(),
@@ -191,6 +192,15 @@ impl DataDir {
 
     pub fn set_draining(&self, draining: bool) {
         self.draining.store(draining, Ordering::Relaxed);
+    }
+
+    #[must_use]
+    pub fn class(&self) -> StorageClass {
+        StorageClass(self.class.load(Ordering::Relaxed))
+    }
+
+    pub fn set_class(&self, class: StorageClass) {
+        self.class.store(class.0, Ordering::Relaxed);
     }
 
     #[must_use]
@@ -305,6 +315,12 @@ impl Dirs {
         if others.is_empty() { draining } else { others }
     }
 
+    /// The directories that chunks may move to.
+    #[must_use]
+    pub fn in_use(&self) -> Vec<Arc<DataDir>> {
+        self.all().filter(|dir| dir.is_usable() && !dir.is_draining()).collect()
+    }
+
     /// What chunks may still take in a directory.
     #[must_use]
     pub fn room(&self, dir: &DataDir) -> u64 {
@@ -353,34 +369,6 @@ impl Dirs {
         let (unread, known): (Vec<_>, Vec<_>) = good.partition(|dir| dir.is_unread());
         let moves = |dir: &Arc<DataDir>| dir.stalled_for() < self.patience;
         if known.is_empty() || unread.iter().any(moves) { Vec::new() } else { unread }
-    }
-
-    /// The directory for a new file of at least `bytes`: the idle one with the most free space. Busy ones take
-    /// turns. A stalled or nearly full disk is chosen only if all are.
-    ///
-    /// # Errors
-    /// ERROR_IO when every directory has failed.
-    pub fn place(&self, bytes: u64) -> FsResult<Arc<DataDir>> {
-        let mut placements = self.placements.lock();
-        let now = Instant::now();
-        let open = self.open();
-        let ample = open.iter().map(|dir| self.room(dir) / FREE_SPACE_RATIO).fold(bytes.max(1), u64::max);
-
-        let rank = |dir: &&Arc<DataDir>| {
-            let has_room = self.room(dir) >= ample;
-            let moves = dir.stalled_for() < self.patience;
-            let estimate = dir.estimate.lock();
-            let waits = has_room && estimate.busy_until.is_some_and(|until| now < until);
-            (moves, has_room, Reverse(waits.then_some(estimate.last_placement)), estimate.free_bytes)
-        };
-        let none = || FsError::new(ErrorCode::ErrorIo, "every data directory has failed");
-        let dir = open.iter().max_by_key(rank).ok_or_else(none)?;
-
-        *placements += 1;
-        let mut estimate = dir.estimate.lock();
-        estimate.last_placement = *placements;
-        estimate.busy_until = Some(now + BUSY_FOR);
-        Ok(Arc::clone(dir))
     }
 
     /// Whether `bytes` more may be written in a directory.
@@ -481,6 +469,7 @@ impl Dirs {
             free_bytes: if works && takes_chunks { self.room(dir) } else { 0 },
             errors: dir.errors.get(),
             draining: dir.is_draining(),
+            class: dir.class().0,
             failed: !works,
             problem: failure.unwrap_or_default(),
             ..v1::DirState::default()
@@ -492,7 +481,7 @@ impl Dirs {
 mod tests {
     use super::*;
 
-    fn dirs(capacity: Option<u64>) -> Dirs {
+    pub fn dirs(capacity: Option<u64>) -> Dirs {
         let all = vec![DataDir::new("/a".into(), None), DataDir::new("/b".into(), None)];
         for (dir, free) in all.iter().zip([1000, 2000]) {
             *dir.estimate.lock() =
@@ -501,7 +490,7 @@ mod tests {
         Dirs::new(Env::real(), all, capacity, 100)
     }
 
-    fn nth(dirs: &Dirs, index: usize) -> Arc<DataDir> {
+    pub fn nth(dirs: &Dirs, index: usize) -> Arc<DataDir> {
         dirs.all().nth(index).expect("a directory")
     }
 
@@ -516,36 +505,6 @@ mod tests {
         nth(&dirs, 0).fail(&ErrorCode::ErrorIo.into());
         assert_eq!(dirs.place(0).expect("free space").path, Path::new("/b"));
         assert_eq!(dirs.totals().free_bytes, 1600);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn busy_disks_take_turns_unless_one_is_nearly_full() {
-        let dirs = dirs(None);
-        let place = |bytes| dirs.place(bytes).expect("free space").path.display().to_string();
-        assert_eq!([0; 4].map(place), ["/b", "/a", "/b", "/a"]);
-        assert_eq!([1000; 2].map(place), ["/b", "/b"]);
-
-        tokio::time::advance(BUSY_FOR).await;
-        assert_eq!(place(0), "/b");
-        nth(&dirs, 0).account(800, 0);
-        assert_eq!([0; 2].map(place), ["/b", "/b"]);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn new_chunks_go_to_the_healthy_idle_directory_with_most_free_space() {
-        let dirs = dirs(None);
-        assert_eq!(dirs.place(0).expect("free space").path, Path::new("/b"));
-        nth(&dirs, 1).account(1500, 0);
-        tokio::time::advance(BUSY_FOR).await;
-        assert_eq!(dirs.place(0).expect("free space").path, Path::new("/a"));
-        nth(&dirs, 0).fail(&ErrorCode::ErrorNoSpace.into());
-        tokio::time::advance(BUSY_FOR).await;
-        assert_eq!(dirs.place(0).expect("full is not broken").path, Path::new("/a"));
-        nth(&dirs, 0).fail(&ErrorCode::ErrorIo.into());
-        assert_eq!(dirs.place(0).expect("free space").path, Path::new("/b"));
-        nth(&dirs, 1).fail(&ErrorCode::ErrorIo.into());
-        assert!(dirs.place(0).is_err());
-        assert!(dirs.all().all(|dir| dirs.report(&dir).failed));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Moves a sealed chunk to another disk of its daemon. The leader does not learn of it.
+//! Moves a sealed chunk to another disk of its daemon. The leader learns of it only if the class changes.
 //!
 //! The copy is a staged replica: verified, synced and renamed before the old file is removed. A crash in
 //! between leaves two files, of which `duplicates.rs` keeps one.
@@ -48,7 +48,7 @@ impl Chunk {
     /// Blocks.
     fn copy_to(&self, target: Arc<DataDir>) -> FsResult<Move> {
         let state = self.snapshot();
-        let Some((source, _)) = state.place.as_ref().filter(|_| state.phase == Phase::Sealed) else {
+        let (Some((source, _)), Phase::Sealed) = (&state.place, state.phase) else {
             return Err(self.error(ErrorCode::ErrorNoChunk, "it was deleted meanwhile"));
         };
 
@@ -121,8 +121,14 @@ impl Store {
     /// ERROR_NO_SPACE; disk errors.
     pub(crate) async fn move_chunk(&self, id: ChunkId, target: Arc<DataDir>) -> FsResult<()> {
         let chunk = self.existing(id)?;
+        let changes_class = chunk.dir().is_some_and(|source| source.class() != target.class());
         let copied = self.0.env.blocking(move || Ok(chunk.copy_to(target))).await??;
-        self.order(id, ChunkCommand::Move(Box::new(copied))).await.map(drop)
+        self.order(id, ChunkCommand::Move(Box::new(copied))).await?;
+
+        if changes_class {
+            self.note(id);
+        }
+        Ok(())
     }
 }
 

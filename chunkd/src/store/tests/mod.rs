@@ -45,6 +45,7 @@ pub(super) fn payload(seed: u64, length: usize) -> Bytes {
 
 pub(super) fn record(epoch: u32, offset: u64, payload: Bytes) -> NewRecord {
     NewRecord {
+        class: StorageClass::NONE,
         epoch: Epoch(epoch),
         offset: ByteOffset(offset),
         ino: InodeNo(5),

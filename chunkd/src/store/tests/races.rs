@@ -75,7 +75,8 @@ async fn replica(lengths: &[usize], sealed: bool) -> (TestDisk, Store, Arc<Chunk
 /// A finished copy for `store`, whose records have other boundaries than those of the replica there.
 async fn copy_for(store: &Store) -> StagedReplica {
     let (_, source, _) = replica(&[200, 100], true).await;
-    let mut draft = store.draft(ID, EPOCH, ByteLen(64 << 20), LENGTH).await.expect("begun");
+    let mut draft =
+        store.draft(ID, EPOCH, ByteLen(64 << 20), LENGTH, Default::default()).await.expect("begun");
     draft.add(&source.records(ID, 0, LENGTH).await.expect("fetched")).expect("added");
     draft.finish().expect("finished");
     draft

@@ -29,7 +29,7 @@ async fn seal(store: &Store, length: u64) -> FsResult<CommandOutcome> {
 
 /// Copies the chunk from one store to another.
 async fn copy(from: &Store, to: &Store, length: u64) -> FsResult<CommandOutcome> {
-    let mut draft = to.draft(ID, EPOCH, CAPACITY, length).await?;
+    let mut draft = to.draft(ID, EPOCH, CAPACITY, length, Default::default()).await?;
     while draft.length() < length {
         draft.add(&from.records(ID, draft.length(), length).await?)?;
     }
@@ -72,8 +72,8 @@ async fn what_is_in_the_wrong_place_or_damaged_is_not_taken() {
     assert_eq!(from.records(ID, 10, 30).await.expect("read").len(), 1, "only whole records below the end");
     assert_eq!(code(from.records(ID, 11, 60).await), ErrorCode::ErrorRange);
 
-    let mut draft = to.draft(ID, EPOCH, CAPACITY, 60).await.expect("begun");
-    let begun = to.draft(ID, EPOCH, CAPACITY, 60).await.map(drop);
+    let mut draft = to.draft(ID, EPOCH, CAPACITY, 60, Default::default()).await.expect("begun");
+    let begun = to.draft(ID, EPOCH, CAPACITY, 60, Default::default()).await.map(drop);
     assert_eq!(code(begun), ErrorCode::ErrorBusy, "one at a time");
     assert_eq!(code(draft.add(&records[1..])), ErrorCode::ErrorCorrupt);
 
@@ -101,7 +101,7 @@ async fn a_copy_whose_disk_refuses_a_write_goes_on_where_it_was() {
     let from = source(&lengths).await;
     let disk = TestDisk::default();
     let to = open(&disk).await;
-    let mut draft = to.draft(ID, EPOCH, CAPACITY, 60).await.expect("begun");
+    let mut draft = to.draft(ID, EPOCH, CAPACITY, 60, Default::default()).await.expect("begun");
     let records = from.records(ID, 0, 60).await.expect("read");
     draft.add(&records[..1]).expect("taken");
     *disk.faults.write_below.lock() = Some(("/a".into(), std::io::ErrorKind::StorageFull));
@@ -135,7 +135,7 @@ async fn a_copy_left_by_a_crash_is_removed_by_the_next_start() {
     let from = source(&[10, 20]).await;
     let disk = TestDisk::default();
     let to = open(&disk).await;
-    let mut draft = to.draft(ID, EPOCH, CAPACITY, 30).await.expect("begun");
+    let mut draft = to.draft(ID, EPOCH, CAPACITY, 30, Default::default()).await.expect("begun");
     draft.add(&from.records(ID, 0, 30).await.expect("read")).expect("taken");
     std::mem::forget(draft);
     assert_eq!(disk.files(), [path().with_extension(staged_replica::STAGED_SUFFIX)]);
@@ -178,7 +178,7 @@ async fn a_copy_that_is_late_does_not_make_a_sealed_chunk_longer() {
     let to = open(&disk).await;
     build(&to, &lengths[..2], true).await;
 
-    let mut draft = to.draft(ID, EPOCH, CAPACITY, 60).await.expect("begun");
+    let mut draft = to.draft(ID, EPOCH, CAPACITY, 60, Default::default()).await.expect("begun");
     draft.add(&from.records(ID, 0, 60).await.expect("read")).expect("taken");
     draft.finish().expect("whole");
 
@@ -193,7 +193,7 @@ async fn a_fence_finds_a_copy_only_with_its_name_on_the_disk() {
     let from = source(&[10, 20, 30]).await;
     let disk = TestDisk::default();
     let to = open(&disk).await;
-    let mut draft = to.draft(ID, EPOCH, CAPACITY, 60).await.expect("begun");
+    let mut draft = to.draft(ID, EPOCH, CAPACITY, 60, Default::default()).await.expect("begun");
     draft.add(&from.records(ID, 0, 60).await.expect("read")).expect("taken");
     draft.finish().expect("whole");
 

@@ -5,10 +5,10 @@ use crate::context::Context;
 use crate::error::{About, CliError};
 use crate::machine_files::{daemon_user, make_private_dir, quoted, units};
 use crate::{Result, json};
-use dfs_proto::storage::NEW_DISK;
+use dfs_proto::storage::{NEW_DISK, StorageClass};
 use dfs_transport::tls::private_file::PrivateFile;
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -23,6 +23,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub struct Args {
     /// An empty directory on the disk, usually its mount point
     dir: PathBuf,
+    /// Its storage class, such as ssd; by default that of the disk that it replaces, or none
+    #[arg(long, value_name = "CLASS")]
+    class: Option<StorageClass>,
     /// The settings file of the running chunk daemon
     #[arg(long, value_name = "FILE", default_value = DEFAULT_SETTINGS)]
     settings: PathBuf,
@@ -97,24 +100,25 @@ fn remove_marker(marker: &Path) -> io::Result<bool> {
     }
 }
 
-fn mark(dir: &Path) -> io::Result<()> {
+fn mark(dir: &Path, text: &str) -> io::Result<()> {
     let user = daemon_user();
     make_private_dir(dir, user.as_ref())?;
 
     let path = dir.join(NEW_DISK);
     remove_marker(&path)?;
-    let marker = File::create_new(path)?;
+    let mut marker = File::create_new(path)?;
+    marker.write_all(text.as_bytes())?;
     user.map_or(Ok(()), |user| fchown(marker, Some(user.uid.as_raw()), Some(user.gid.as_raw())))
 }
 
 /// Why the daemon does not use the directory. None: it does.
-async fn await_refusal(marker: &Path, wait: Duration) -> io::Result<Option<String>> {
+async fn await_refusal(marker: &Path, request: &str, wait: Duration) -> io::Result<Option<String>> {
     let deadline = Instant::now() + wait;
     let answer = async {
         while Instant::now() < deadline {
             match fs::read_to_string(marker) {
-                Ok(cause) if cause.is_empty() => sleep(POLL_INTERVAL).await,
-                Ok(cause) => return cause,
+                Ok(text) if text == request => sleep(POLL_INTERVAL).await,
+                Ok(text) => return text.strip_prefix(request).unwrap_or(&text).to_owned(),
                 Err(error) => return error.to_string(),
             }
         }
@@ -156,12 +160,13 @@ pub async fn run(context: &Context, args: Args) -> Result {
     check_unused(&dir)?;
     check_own_file_system(&dir, &listed)?;
     let replacement = PrivateFile::replace(&settings).about(&shown)?;
-    mark(&dir).about(dir.display())?;
+    let request = args.class.map_or_else(String::new, |class| format!("{class}\n"));
+    mark(&dir, &request).about(dir.display())?;
     // The daemon looks for the marker when the file changes, so it is also written if its text stays.
     replacement.commit(after.as_bytes()).about(&shown)?;
 
     let wait = Duration::from_secs(context.timeout_s.unwrap_or(DEFAULT_WAIT_S));
-    if let Some(cause) = await_refusal(&dir.join(NEW_DISK), wait).await.about(dir.display())? {
+    if let Some(cause) = await_refusal(&dir.join(NEW_DISK), &request, wait).await.about(dir.display())? {
         PrivateFile::replace(&settings).and_then(|file| file.commit(before.as_bytes())).about(&shown)?;
         return Err(CliError::failed(dir.display(), cause));
     }

@@ -1,4 +1,4 @@
-//! `dfs disk`: lists, adds, drains and removes the disks of chunk daemons.
+//! `dfs disk`: lists, adds, classifies, drains and removes the disks of chunk daemons.
 
 mod add;
 
@@ -9,6 +9,7 @@ use crate::error::CliError;
 use crate::output::table;
 use crate::{Result, arguments, format, json};
 use dfs_client::v1::{ChangeDiskRequest, DirState, Disk, DiskChange, ListDisksRequest};
+use dfs_proto::storage::StorageClass;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -20,6 +21,14 @@ pub enum Command {
     Ls,
     /// Add a disk to the chunk daemon on this machine, or replace a failed one
     Add(add::Args),
+    /// Set the storage class of a disk
+    Set {
+        #[command(flatten)]
+        disk: Name,
+        /// A name such as ssd or hdd, or `none`
+        #[arg(long, value_name = "CLASS")]
+        class: StorageClass,
+    },
     /// Place no new chunks on a disk, and move its chunks to the daemon's other disks
     Drain {
         #[command(flatten)]
@@ -62,6 +71,7 @@ pub async fn run(context: &Context, command: Command) -> Result {
     let (name, change, force, wait) = match command {
         Command::Ls => return print(context, &list(context).await?),
         Command::Add(args) => return add::run(context, args).await,
+        Command::Set { disk, class } => return set_class(context, &disk, class).await,
         Command::Drain { disk, wait } => (disk, DiskChange::Drain, false, wait),
         Command::Undrain { disk } => (disk, DiskChange::Undrain, false, None),
         Command::Remove { disk, force } => (disk, DiskChange::Remove, force, None),
@@ -79,10 +89,21 @@ pub async fn run(context: &Context, command: Command) -> Result {
         DiskChange::Drain if wait.is_some() => "drained",
         DiskChange::Drain => "draining",
         DiskChange::Remove => "removed",
-        DiskChange::Undrain | DiskChange::None => "in use",
+        DiskChange::Undrain | DiskChange::SetClass | DiskChange::None => "in use",
     };
     let line = format!("disk {} is {state}", shown(node, &path));
     context.output.summary(&json::DiskChange { node: format::node_id(node), path, state }, &line)
+}
+
+async fn set_class(context: &Context, name: &Name, class: StorageClass) -> Result {
+    let (node, path) = find(context, &name.name).await?;
+    let change = DiskChange::SetClass.into();
+    let request =
+        ChangeDiskRequest { node, path: path.clone(), change, class: class.0, ..Default::default() };
+    context.signing_admin(&name.key)?.call(request).await?;
+
+    let line = format!("the class of disk {} is {class}", shown(node, &path));
+    context.output.summary(&json::DiskClass { node: format::node_id(node), path, class: class.name() }, &line)
 }
 
 async fn list(context: &Context) -> Result<Vec<Disk>> {
@@ -171,6 +192,7 @@ fn print(context: &Context, disks: &[Disk]) -> Result {
             disk.node.clone(),
             text(&disk.host),
             text(&disk.path),
+            disk.class.clone().unwrap_or_else(|| "-".to_owned()),
             disk.state.to_owned(),
             format::size(disk.total_bytes),
             format::size(disk.used_bytes),
@@ -184,7 +206,8 @@ fn print(context: &Context, disks: &[Disk]) -> Result {
         Some(format!("\n{}:{}: {}\n", disk.node, text(&disk.path), text(disk.problem.as_ref()?)))
     };
 
-    let headings = ["NODE", "HOST", "DIR", "STATE", ">SIZE", ">USED", ">FREE", ">ERRORS", ">READ", ">WRITE"];
+    let headings =
+        ["NODE", "HOST", "DIR", "CLASS", "STATE", ">SIZE", ">USED", ">FREE", ">ERRORS", ">READ", ">WRITE"];
     let notes: String = disks.iter().filter_map(note).collect();
     context.output.text(&(table(&headings, &disks.iter().map(row).collect::<Vec<_>>()) + &notes))
 }

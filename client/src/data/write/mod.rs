@@ -66,7 +66,7 @@ pub enum Under<'l> {
 pub struct RunNo(pub u64);
 
 /// Which chunks an inode's bytes go into. Inodes with the same policy share a pool of chunks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct PoolPolicy {
     /// The replication factor.
     pub replicas: u32,
@@ -74,6 +74,10 @@ pub struct PoolPolicy {
     pub chunk_size: u64,
     /// The minimum number of replicas. 0: the cluster's setting.
     pub min_replicas: u32,
+    /// The storage class. 0: any disk.
+    pub class: u64,
+    /// The data must not spill over to another class.
+    pub is_strict: bool,
 }
 
 /// A caller that waits for data to be committed.

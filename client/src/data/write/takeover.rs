@@ -53,14 +53,14 @@ impl DataPlane {
 
     /// The inode's chunk policy, if it is not the default.
     pub(crate) fn saved_policy(&self, ino: InodeNo) -> Option<takeover::Policy> {
-        let PoolPolicy { replicas, chunk_size, min_replicas } =
+        let PoolPolicy { replicas, chunk_size, min_replicas, class, is_strict } =
             self.writer.with(|core, _| core.policies.peek(&ino).copied())?;
-        Some(takeover::Policy { replicas, chunk_size, min_replicas })
+        Some(takeover::Policy { replicas, chunk_size, min_replicas, class, is_strict })
     }
 
     pub(crate) fn restore_policy(&self, ino: InodeNo, saved: takeover::Policy) {
-        let takeover::Policy { replicas, chunk_size, min_replicas } = saved;
-        self.writer.set_policy(ino, PoolPolicy { replicas, chunk_size, min_replicas });
+        let takeover::Policy { replicas, chunk_size, min_replicas, class, is_strict } = saved;
+        self.writer.set_policy(ino, PoolPolicy { replicas, chunk_size, min_replicas, class, is_strict });
     }
 }
 

@@ -5,6 +5,7 @@ use crate::console::messages::{Form, Json, Reply};
 use crate::console::request::request;
 use crate::console::user::User;
 use dfs_client::v1::{self, DiskChange};
+use dfs_proto::storage::StorageClass;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -20,6 +21,7 @@ struct Disk {
     id: String,
     host: String,
     path: String,
+    class: Option<String>,
     /// `in use`, `draining`, `drained`, `failed` or `unknown`.
     state: &'static str,
     /// Why it has failed, or what its drain waits for.
@@ -40,6 +42,7 @@ impl From<v1::Disk> for Disk {
             id: format!("{:016x}", disk.node),
             host: disk.host,
             path: dir.path,
+            class: StorageClass(dir.class).name(),
             state,
             problem: dir.problem,
             total: dir.total_bytes,

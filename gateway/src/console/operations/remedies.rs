@@ -85,6 +85,9 @@ const fn remedy(concern: Concern) -> (&'static str, &'static str) {
         }
         Concern::FailedDisk => ("Mount the disk, or replace it.", "disks#replace-a-failed-disk"),
         Concern::DiskDrain => ("Add a disk to that daemon, or undrain this one.", "disks#remove-a-disk"),
+        Concern::Classes => {
+            ("Add disks of that class, or move data out of it.", "classes#when-a-class-is-full")
+        }
         Concern::DamagedReplicas => {
             ("Repair replaces them. If it recurs, check the disk.", "maintain#check-consistency")
         }

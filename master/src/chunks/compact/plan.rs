@@ -175,7 +175,7 @@ pub fn has_room_to_expand(form: Form, waiting: ByteLen, chunk_size: ByteLen, dae
 }
 
 /// Selects the sources of one compaction: the first chunk that there is free space to copy, and others with
-/// the same replication factor and key that fit with it into `capacity` and into that space. `copied`: bytes
+/// the same replication factor, key and class that fit with it into `capacity` and into that space. `copied`: bytes
 /// that running compactions will take of the space. If no chunk fits beside those, all wait. If none fits at
 /// all, the space is ignored: the attempt then fails and they back off.
 #[must_use]
@@ -199,8 +199,8 @@ pub fn select_sources(
     let mut sum = 0;
     for chunk in chunks {
         let alike = chosen.first().is_none_or(|first| {
-            (first.wanted_replicas, first.data_key, first.form)
-                == (chunk.wanted_replicas, chunk.data_key, chunk.form)
+            (first.wanted_replicas, first.data_key, first.form, first.class)
+                == (chunk.wanted_replicas, chunk.data_key, chunk.form, chunk.class)
         });
         let fits = chosen.is_empty() || sum + chunk.live <= capacity.get();
         if alike && fits && chosen.len() < GATHER_SOURCES_MAX {

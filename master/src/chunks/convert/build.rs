@@ -23,7 +23,7 @@ pub async fn build(
 ) -> Result<(), ConvertError> {
     let form = new_chunk.description.form.unwrap_or_default();
     let mut gather =
-        GatherOrder { is_conversion: !yields, ..rewrite::gather_order(manager, new_chunk.id, spec, limit) };
+        GatherOrder { is_conversion: !yields, ..rewrite::gather_order(manager, new_chunk, spec, limit) };
     if form.tier != 0 || spec.sources[0].form().tier_only {
         gather.wait_ms += 2000 * spec.length / dfs_bucket::BYTES_PER_SECOND_MIN;
     }

@@ -4,10 +4,13 @@ use crate::chunks::host_loss::TooFewHosts;
 use crate::chunks::nodes::OrderError;
 use crate::chunks::rewrite::RewriteError;
 use crate::leader::NotLeading;
+use dfs_proto::storage::StorageClass;
 use std::io;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ConvertError {
+    #[error("class {0} lacks space on enough hosts")]
+    FullClass(StorageClass),
     #[error(transparent)]
     NotLeading(#[from] NotLeading),
     #[error(transparent)]

@@ -1,15 +1,16 @@
 //! The examiner: compares chunks with the policies of their files, and queues what is due.
 
-use super::plan::Class;
+use super::plan::Transition;
+use crate::chunks::classes;
 use crate::chunks::compact::plan::is_sparse;
 use crate::chunks::manager::ChunkManager;
 use crate::leader::LeaderResult;
 use crate::leader::job::{PeriodicJob, Progress, Total};
-use crate::state::forms::policy::Policies;
+use crate::state::forms::policy::{Policies, Storage};
 use crate::state::{self, forms::tiers};
 use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::v1::tree_query::Topic;
-use dfs_proto::v1::{ChunkState, ExtentRow, Form, Kind, StorageReport, TreeQuery};
+use dfs_proto::v1::{ChunkState, ExtentRow, Kind, StorageReport, TreeQuery};
 use dfs_proto::{ByteLen, ByteOffset, ChunkId, InodeNo};
 use std::collections::BTreeMap;
 use std::io;
@@ -41,8 +42,8 @@ impl PeriodicJob for Examiner {
         while let Some(id) = next() {
             let chunk = state::chunk_state(&*manager.kv(), id)?.unwrap_or_default();
             let mut due = BTreeMap::new();
-            visit_due(manager, &chunk, |_, extent, form| {
-                *due.entry(Class::of(&chunk, form)).or_default() += extent.live();
+            visit_due(manager, &chunk, |_, extent, target| {
+                *due.entry(Transition::of(&chunk, target)).or_default() += extent.live();
             })
             .await?;
 
@@ -58,11 +59,11 @@ impl PeriodicJob for Examiner {
     }
 }
 
-/// Passes each extent that is to be rewritten, with its target form, to `visit`.
+/// Passes each extent that is to be rewritten, with its target, to `visit`.
 pub(super) async fn visit_due(
     manager: &ChunkManager,
     chunk: &ChunkState,
-    mut visit: impl FnMut(ByteOffset, &ExtentRow, Form),
+    mut visit: impl FnMut(ByteOffset, &ExtentRow, Storage),
 ) -> io::Result<()> {
     let kv = manager.kv();
     let id = ChunkId(chunk.chunk);
@@ -77,6 +78,8 @@ pub(super) async fn visit_due(
         .cast_signed()
         .max(cluster.now.map_or(0, |now| now.seconds));
     let mut policies = Policies::new(tiers::read(&*kv)?, now_s);
+    policies.full_classes = manager.classes.full(manager.now());
+    let current = Storage::of(chunk);
     let is_urgent = manager.rewrites.urgent().contains(id);
     let moves_all = chunk.form.is_some()
         && (is_sparse(chunk) || is_urgent || manager.conversions.queue().damaged.contains(&id));
@@ -85,9 +88,9 @@ pub(super) async fn visit_due(
         let page = state::extents(&*kv, id, from, PAGE)?;
         for (at, extent) in &page {
             // Another form may need more space than the old chunk gives back.
-            let form = if is_urgent { chunk.form() } else { policies.of_extent(&*kv, chunk, *at, extent)? };
-            if moves_all || form != chunk.form() {
-                visit(*at, extent, form);
+            let target = if is_urgent { current } else { policies.of_extent(&*kv, chunk, *at, extent)? };
+            if moves_all || target != current {
+                visit(*at, extent, target);
             }
         }
         tokio::time::sleep(PAUSE).await;
@@ -124,6 +127,7 @@ pub fn complete_report(manager: &ChunkManager, query: &TreeQuery, root: InodeNo,
     };
     if root == InodeNo::ROOT && is_directory() {
         report.forms.clone_from(&manager.scanner.summary().forms);
+        report.classes = classes::space::all(manager);
     }
 
     for at in 0..report.forms.len() {

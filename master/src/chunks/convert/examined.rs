@@ -40,7 +40,13 @@ pub struct Examined {
 
 impl Examined {
     /// Takes the scan's next row. Returns earlier chunks that are due now, and counts them as examined.
-    pub fn note(&mut self, chunk: &ChunkState, if_changed: Duration, now: Duration) -> Vec<ChunkId> {
+    pub fn note(
+        &mut self,
+        chunk: &ChunkState,
+        pressure: u64,
+        if_changed: Duration,
+        now: Duration,
+    ) -> Vec<ChunkId> {
         let due = self.end_groups_before(chunk.chunk >> self.shift, now);
 
         // Both halves of a merged group must be complete, so the next chunk must begin a pair.
@@ -56,7 +62,7 @@ impl Examined {
         let number = chunk.chunk >> self.shift;
         let reading =
             self.reading.get_or_insert(Reading { number, digest: 0, if_changed, chunks: Vec::new() });
-        let row = (chunk.chunk, chunk.joined, chunk.live, chunk.phase);
+        let row = (chunk.chunk, chunk.joined, chunk.live, chunk.phase, chunk.class, pressure);
         reading.digest =
             reading.digest.wrapping_add(BuildHasherDefault::<DefaultHasher>::new().hash_one(row));
         reading.if_changed = reading.if_changed.max(if_changed);
@@ -126,7 +132,7 @@ mod tests {
     fn scan(examined: &mut Examined, chunks: &BTreeMap<u64, u64>, now: Duration) -> Vec<u64> {
         let mut due = Vec::new();
         for (&chunk, &live) in chunks {
-            due.extend(examined.note(&ChunkState { chunk, live, ..ChunkState::default() }, now, now));
+            due.extend(examined.note(&ChunkState { chunk, live, ..ChunkState::default() }, 0, now, now));
             assert!(examined.groups.len() <= GROUPS_MAX + 1);
         }
         due.extend(examined.end_scan(now));
@@ -168,7 +174,7 @@ mod tests {
     fn a_scan_that_starts_over_loses_nothing() {
         let mut examined = Examined::default();
         let chunks: BTreeMap<u64, u64> = (1..=3).map(|chunk| (chunk, 9)).collect();
-        assert!(examined.note(&ChunkState { chunk: 2, ..ChunkState::default() }, NOW, NOW).is_empty());
+        assert!(examined.note(&ChunkState { chunk: 2, ..ChunkState::default() }, 0, NOW, NOW).is_empty());
         assert_eq!(scan(&mut examined, &chunks, NOW), [1, 2, 3]);
     }
 }

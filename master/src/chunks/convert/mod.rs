@@ -1,5 +1,5 @@
-//! Conversion: rewrites the extents that are due for another form into a new chunk of that form. It also
-//! compacts chunks that have one.
+//! Conversion: rewrites the extents that are due for another form or class into a new chunk. It also compacts
+//! chunks that have a form.
 //!
 //! ```text
 //!   scanner ──▶ examine ──▶ queue ──▶ reserve ──▶ encode, upload or copy ──▶ read back ──▶ Relocate

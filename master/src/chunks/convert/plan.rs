@@ -3,6 +3,7 @@
 
 use super::examined::Examined;
 use crate::chunks::compact::plan::is_sparse;
+use crate::state::forms::policy::Storage;
 use dfs_proto::ChunkId;
 use dfs_proto::limits::{GATHER_SOURCES_MAX, REWRITES_MIN};
 use dfs_proto::v1::chunk_state::Phase;
@@ -29,8 +30,8 @@ const ISOLATE_AFTER: u32 = 3;
 
 /// What the sources of one conversion have in common.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Class {
-    pub target: Form,
+pub struct Transition {
+    pub target: Storage,
     /// The tier that has the only copy of the sources; 0: they are local.
     pub source_tier: u32,
     pub replicas: u32,
@@ -39,21 +40,21 @@ pub struct Class {
     pub is_compaction: bool,
 }
 
-impl Class {
-    pub fn of(chunk: &ChunkState, target: Form) -> Self {
+impl Transition {
+    pub fn of(chunk: &ChunkState, target: Storage) -> Self {
         let source_tier = if chunk.form().tier_only { chunk.form().tier } else { 0 };
         Self {
             target,
             source_tier,
             replicas: chunk.wanted_replicas.max(1),
             data_key: chunk.data_key,
-            is_compaction: chunk.form == Some(target) && is_sparse(chunk),
+            is_compaction: chunk.form == Some(target.form) && is_sparse(chunk),
         }
     }
 
     /// The tiers that it reads or writes.
     pub fn tiers(self) -> impl Iterator<Item = u32> {
-        [self.target.tier, self.source_tier].into_iter().filter(|tier| *tier != 0)
+        [self.target.form.tier, self.source_tier].into_iter().filter(|tier| *tier != 0)
     }
 
     /// Each tier has its own slots, so a slow bucket delays nothing else.
@@ -64,7 +65,7 @@ impl Class {
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct Batch {
-    pub class: Class,
+    pub transition: Transition,
     pub chunks: Vec<ChunkId>,
     /// It runs beyond the first few, and so gives way to clients as a compaction does.
     pub yields: bool,
@@ -90,7 +91,7 @@ pub struct Queue {
     unexamined: BTreeSet<ChunkId>,
     /// Chunks whose objects are missing or corrupt. They are rewritten from their local files.
     pub damaged: BTreeSet<ChunkId>,
-    waiting: BTreeMap<Class, BTreeMap<ChunkId, Waiting>>,
+    waiting: BTreeMap<Transition, BTreeMap<ChunkId, Waiting>>,
     running: BTreeMap<Option<u32>, usize>,
     /// How many of those that use no bucket yield, and how many may run in all.
     yielding: usize,
@@ -104,15 +105,15 @@ pub struct Queue {
 
 impl Queue {
     /// Takes a row from the scanner, in the order of the ids. `delay`: how long small chunks wait for others
-    /// to merge with.
-    pub fn note(&mut self, chunk: &ChunkState, now: Duration, delay: Duration) {
+    /// to merge with. A change of `pressure` has it examined again.
+    pub fn note(&mut self, chunk: &ChunkState, pressure: u64, now: Duration, delay: Duration) {
         if chunk.live == 0 {
             return self.forget(ChunkId(chunk.chunk));
         }
 
         let is_open = chunk.phase() != Phase::Sealed;
         let if_changed = if is_open { now + delay * OPEN_DELAYS } else { now };
-        for due in self.examined.note(chunk, if_changed, now) {
+        for due in self.examined.note(chunk, pressure, if_changed, now) {
             self.reexamine(due);
         }
     }
@@ -150,13 +151,13 @@ impl Queue {
     }
 
     /// Replaces a chunk's entries with the bytes that are due now.
-    pub fn set_due(&mut self, chunk: ChunkId, due: &BTreeMap<Class, u64>, now: Duration) {
-        self.waiting.retain(|class, chunks| {
-            due.contains_key(class) || chunks.remove(&chunk).is_none() || !chunks.is_empty()
+    pub fn set_due(&mut self, chunk: ChunkId, due: &BTreeMap<Transition, u64>, now: Duration) {
+        self.waiting.retain(|transition, chunks| {
+            due.contains_key(transition) || chunks.remove(&chunk).is_none() || !chunks.is_empty()
         });
 
-        for (class, bytes) in due {
-            let chunks = self.waiting.entry(*class).or_default();
+        for (transition, bytes) in due {
+            let chunks = self.waiting.entry(*transition).or_default();
             if chunks.len() < QUEUED_MAX {
                 chunks
                     .entry(chunk)
@@ -173,7 +174,7 @@ impl Queue {
         self.set_due(chunk, &BTreeMap::new(), Duration::ZERO);
     }
 
-    /// Starts the next conversion: chunks of one class that fill half of `capacity`, or that have waited for
+    /// Starts the next conversion: chunks of one transition that fill half of `capacity`, or that have waited for
     /// `delay`.
     pub fn next_batch(
         &mut self,
@@ -184,41 +185,43 @@ impl Queue {
         is_busy: impl Fn(ChunkId) -> bool,
     ) -> Option<Batch> {
         let delay = if now < self.hurry_until { delay.min(HURRIED_DELAY) } else { delay };
-        let may_run = |class: &Class| {
-            let running = self.running.get(&class.pool()).copied().unwrap_or(0);
-            let slots = class.pool().map_or(self.local_slots.max(REWRITES_MIN), |_| TIER_AT_ONCE);
-            running < slots && class.tiers().all(&is_reachable)
+        let may_run = |transition: &Transition| {
+            let running = self.running.get(&transition.pool()).copied().unwrap_or(0);
+            let slots = transition.pool().map_or(self.local_slots.max(REWRITES_MIN), |_| TIER_AT_ONCE);
+            running < slots && transition.tiers().all(&is_reachable)
         };
 
-        let batches = self.waiting.iter().filter(|(class, _)| may_run(class)).filter_map(|(class, all)| {
-            let mut ready = all
-                .iter()
-                .filter(|(id, waiting)| waiting.retry_at <= now && !is_busy(**id))
-                .take(2 * GATHER_SOURCES_MAX);
-            let (id, first) = ready.next()?;
-            let mut chunks = vec![*id];
-            let mut bytes = first.bytes;
-            let mut is_full = first.failures >= ISOLATE_AFTER;
+        let batches = self.waiting.iter().filter(|(transition, _)| may_run(transition)).filter_map(
+            |(transition, all)| {
+                let mut ready = all
+                    .iter()
+                    .filter(|(id, waiting)| waiting.retry_at <= now && !is_busy(**id))
+                    .take(2 * GATHER_SOURCES_MAX);
+                let (id, first) = ready.next()?;
+                let mut chunks = vec![*id];
+                let mut bytes = first.bytes;
+                let mut is_full = first.failures >= ISOLATE_AFTER;
 
-            for (id, waiting) in
-                ready.filter(|(_, waiting)| first.failures.max(waiting.failures) < ISOLATE_AFTER)
-            {
-                if bytes + waiting.bytes <= capacity && chunks.len() < GATHER_SOURCES_MAX {
-                    chunks.push(*id);
-                    bytes += waiting.bytes;
-                } else {
-                    is_full = true;
+                for (id, waiting) in
+                    ready.filter(|(_, waiting)| first.failures.max(waiting.failures) < ISOLATE_AFTER)
+                {
+                    if bytes + waiting.bytes <= capacity && chunks.len() < GATHER_SOURCES_MAX {
+                        chunks.push(*id);
+                        bytes += waiting.bytes;
+                    } else {
+                        is_full = true;
+                    }
                 }
-            }
 
-            let is_large_enough = is_full || 2 * bytes >= capacity;
-            (is_large_enough || first.since + delay <= now)
-                .then_some((first.retry_at, Batch { class: *class, chunks, yields: false }))
-        });
+                let is_large_enough = is_full || 2 * bytes >= capacity;
+                (is_large_enough || first.since + delay <= now)
+                    .then_some((first.retry_at, Batch { transition: *transition, chunks, yields: false }))
+            },
+        );
 
         let (_, mut batch) = batches.min_by_key(|(ready_at, _)| *ready_at)?;
-        let running = self.running.entry(batch.class.pool()).or_default();
-        batch.yields = batch.class.pool().is_none() && *running - self.yielding >= REWRITES_MIN;
+        let running = self.running.entry(batch.transition.pool()).or_default();
+        batch.yields = batch.transition.pool().is_none() && *running - self.yielding >= REWRITES_MIN;
         *running += 1;
         self.yielding += usize::from(batch.yields);
         Some(batch)
@@ -226,21 +229,21 @@ impl Queue {
 
     /// Ends a conversion of so many bytes.
     pub fn end(&mut self, batch: &Batch, result: Result<u64, Failure>, now: Duration) {
-        self.running.entry(batch.class.pool()).and_modify(|running| *running -= 1);
+        self.running.entry(batch.transition.pool()).and_modify(|running| *running -= 1);
         self.yielding -= usize::from(batch.yields);
         for id in &batch.chunks {
             if result.is_ok() {
                 self.set_due(*id, &BTreeMap::new(), now);
                 self.reexamine(*id);
             } else if let Some(waiting) =
-                self.waiting.get_mut(&batch.class).and_then(|chunks| chunks.get_mut(id))
+                self.waiting.get_mut(&batch.transition).and_then(|chunks| chunks.get_mut(id))
             {
                 waiting.failures += u32::from(matches!(result, Err(Failure::Failed { .. })));
                 waiting.retry_at = now + BACKOFF * (1 << waiting.failures.clamp(1, DOUBLINGS));
             }
         }
 
-        let status = &mut self.status[usize::from(batch.class.pool().is_some())];
+        let status = &mut self.status[usize::from(batch.transition.pool().is_some())];
         status.failed += u64::from(result.is_err());
         (self.delay, status.error) = match result {
             Ok(bytes) => {
@@ -265,8 +268,8 @@ impl Queue {
     }
 
     pub fn bytes_due_for(&self, form: Form) -> u64 {
-        let classes = self.waiting.iter().filter(|(class, _)| class.target == form);
-        classes.flat_map(|(_, chunks)| chunks.values()).map(|waiting| waiting.bytes).sum()
+        let transitions = self.waiting.iter().filter(|(transition, _)| transition.target.form == form);
+        transitions.flat_map(|(_, chunks)| chunks.values()).map(|waiting| waiting.bytes).sum()
     }
 
     /// The tiers with a running conversion.
@@ -279,7 +282,7 @@ impl Queue {
         let waiting = self
             .waiting
             .iter()
-            .filter(|(class, _)| class.pool().is_some() == tiering)
+            .filter(|(transition, _)| transition.pool().is_some() == tiering)
             .flat_map(|(_, chunks)| chunks.values());
 
         let running = self
@@ -307,8 +310,9 @@ mod tests {
     const DELAY: Duration = Duration::from_secs(10);
 
     fn add(queue: &mut Queue, chunk: u64, tier: u32, bytes: u64) {
-        let class = Class::of(&ChunkState::default(), Form { data: 4, parity: 2, tier, tier_only: false });
-        queue.set_due(ChunkId(chunk), &[(class, bytes)].into(), Duration::ZERO);
+        let form = Form { data: 4, parity: 2, tier, tier_only: false };
+        let transition = Transition::of(&ChunkState::default(), Storage { form, ..Storage::default() });
+        queue.set_due(ChunkId(chunk), &[(transition, bytes)].into(), Duration::ZERO);
     }
 
     #[test]

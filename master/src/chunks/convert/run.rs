@@ -2,7 +2,7 @@
 //! at them.
 
 use super::error::ConvertError;
-use super::plan::{Batch, Class, Failure, TIER_AT_ONCE};
+use super::plan::{Batch, Failure, TIER_AT_ONCE, Transition};
 use super::{build, examine};
 use crate::chunks::compact::{self, plan::Recipe};
 use crate::chunks::manager::ChunkManager;
@@ -12,8 +12,10 @@ use crate::chunks::tiers::upkeep_state::UpkeepStates;
 use crate::chunks::{host_loss, placement};
 use crate::leader::job::{BackgroundJob, Progress, record_error};
 use crate::leader::{NotLeading, store_failed};
+use crate::state::forms::policy::Storage;
 use crate::state::{self, forms::tiers, retention};
 use dfs_proto::limits::{GATHER_PIECES_MAX, RECORD_MAX};
+use dfs_proto::storage::StorageClass;
 use dfs_proto::v1::{ChunkState, Form, NewChunk, TiersRow};
 use dfs_proto::{ByteLen, ChunkId, NodeId};
 use futures::StreamExt;
@@ -100,7 +102,10 @@ async fn run_batch(manager: &ChunkManager, upkeep: &UpkeepStates, batch: Batch) 
         Err(error) => {
             record_error("converting data", &error);
             let cause = error.to_string();
-            let lacks_place = matches!(error, ConvertError::NoPlace { .. } | ConvertError::Hosts(_));
+            let lacks_place = matches!(
+                error,
+                ConvertError::NoPlace { .. } | ConvertError::Hosts(_) | ConvertError::FullClass(_)
+            );
             Err(if lacks_place { Failure::NoPlace(cause) } else { Failure::Failed { cause } })
         }
     };
@@ -119,7 +124,8 @@ async fn run_batch(manager: &ChunkManager, upkeep: &UpkeepStates, batch: Batch) 
 
 /// Returns the length of the new chunk; 0 if nothing is due any more.
 async fn convert(manager: &ChunkManager, upkeep: &UpkeepStates, batch: &Batch) -> Result<u64, ConvertError> {
-    let Class { target, replicas, data_key, .. } = batch.class;
+    let Transition { replicas, data_key, .. } = batch.transition;
+    let target = batch.transition.target.form;
     let (sources, recipe) = collect_extents(manager, batch).await?;
     let length = recipe.length;
     if length == 0 {
@@ -128,9 +134,11 @@ async fn convert(manager: &ChunkManager, upkeep: &UpkeepStates, batch: &Batch) -
 
     let spec = ChunkSpec { sources: &sources, pieces: &recipe.pieces, length, replicas };
     let tiers = tiers::read(&*manager.kv())?;
+    let (class, nodes) = place(manager, &spec, batch.transition.target)?;
     let new = NewChunk {
         length,
-        nodes: place(manager, &spec, target)?.into_iter().map(NodeId::get).collect(),
+        class: class.0,
+        nodes: nodes.into_iter().map(NodeId::get).collect(),
         replicas,
         data_key,
         form: (target != Form::default()).then_some(target),
@@ -143,7 +151,7 @@ async fn convert(manager: &ChunkManager, upkeep: &UpkeepStates, batch: &Batch) -
     })?;
 
     let id = new_chunk.id;
-    let limit = bandwidth_limit(manager, batch.class, &tiers);
+    let limit = bandwidth_limit(manager, batch.transition, &tiers);
     let outcome = match build::build(manager, &new_chunk, &spec, limit, batch.yields).await {
         Ok(()) => {
             let is_committed = compact::commit(manager, new_chunk, &recipe.moves).await?;
@@ -160,7 +168,7 @@ async fn convert(manager: &ChunkManager, upkeep: &UpkeepStates, batch: &Batch) -
         return Err(error);
     }
 
-    tracing::info!(chunk = %id, of = sources.len(), length, form = ?target, "data was converted");
+    tracing::info!(chunk = %id, of = sources.len(), length, form = ?target, %class, "data was converted");
     manager.scanner.request_scan();
     upkeep.note_outdated(target.tier);
     Ok(length)
@@ -182,8 +190,8 @@ async fn owner_for_upload(
 }
 
 /// The bytes a second for one conversion; 0: no limit.
-fn bandwidth_limit(manager: &ChunkManager, class: Class, tiers: &TiersRow) -> u64 {
-    let shares = class
+fn bandwidth_limit(manager: &ChunkManager, transition: Transition, tiers: &TiersRow) -> u64 {
+    let shares = transition
         .tiers()
         .filter_map(|id| tiers.get(id))
         .map(|tier| tier.settings().bytes_per_second / TIER_AT_ONCE as u64);
@@ -203,14 +211,14 @@ async fn collect_extents(
     let mut recipe = Recipe::default();
     for id in &batch.chunks {
         let chunk = state::chunk_state(&*manager.kv(), *id)?
-            .filter(|chunk| Class::of(chunk, batch.class.target) == batch.class);
+            .filter(|chunk| Transition::of(chunk, batch.transition.target) == batch.transition);
         let Some(chunk) = chunk else { continue };
 
         let source = sources.len() as u32;
         let limit = ByteLen(sources.first().unwrap_or(&chunk).live.max(manager.leader.chunk_size));
         let mut due = Vec::new();
-        examine::visit_due(manager, &chunk, |at, extent, form| {
-            if form == batch.class.target && due.len() < GATHER_PIECES_MAX {
+        examine::visit_due(manager, &chunk, |at, extent, target| {
+            if target == batch.transition.target && due.len() < GATHER_PIECES_MAX {
                 due.push((at, *extent));
             }
         })
@@ -223,27 +231,38 @@ async fn collect_extents(
 }
 
 /// Chooses the daemons for all replicas or fragments: a conversion never creates a chunk that needs repair
-/// (I16).
-fn place(manager: &ChunkManager, spec: &ChunkSpec<'_>, target: Form) -> Result<Vec<NodeId>, ConvertError> {
+/// (I16). Only a compaction spills over to another class.
+fn place(
+    manager: &ChunkManager,
+    spec: &ChunkSpec<'_>,
+    storage: Storage,
+) -> Result<(StorageClass, Vec<NodeId>), ConvertError> {
     let master = &manager.leader.master;
+    let target = storage.form;
     let length = target.fragment_len(spec.length);
     // A full cluster depends on compaction, so that is exempt.
     let is_compaction = manager.rewrites.are_urgent(spec.sources)
-        || spec.sources.iter().all(|chunk| Class::of(chunk, target).is_compaction);
+        || spec.sources.iter().all(|chunk| Transition::of(chunk, storage).is_compaction);
     let keeps_deleted = master.settings.keep_deleted > master.settings.session_ttl;
     let is_held = !is_compaction && (keeps_deleted || !retention::holds(&*manager.kv())?.is_empty());
-    let mut candidates = rewrite::candidates(manager, spec.sources, ByteLen(length));
-    candidates.retain(|one| {
-        let has_room = one.free.get() >= length + RECORD_MAX as u64;
-        let is_too_full = is_held && one.fill() > FILL_MAX_WHILE_HELD;
-        one.is_open() && has_room && !is_too_full
-    });
-
     let needed = if target.has_replicas() {
         manager.nodes.registered().clamp(1, spec.replicas as usize)
     } else {
         target.width()
     };
+
+    let (class, mut candidates) =
+        rewrite::candidates_preferring(manager, spec, storage.class, ByteLen(length), needed);
+    if class != storage.class && !is_compaction {
+        manager.classes.note_full(storage.class, manager.now());
+        return Err(ConvertError::FullClass(storage.class));
+    }
+
+    candidates.retain(|one| {
+        let has_room = one.free.get() >= length + RECORD_MAX as u64;
+        let is_too_full = is_held && one.fill() > FILL_MAX_WHILE_HELD;
+        one.is_open() && has_room && !is_too_full
+    });
 
     if candidates.len() >= needed && must_survive_host_loss(manager, spec, target) {
         host_loss::check_spread(target, needed, candidates.iter().map(|one| one.domain.host.as_str()))?;
@@ -255,8 +274,8 @@ fn place(manager: &ChunkManager, spec: &ChunkSpec<'_>, target: Form) -> Result<V
     let nodes =
         placement::place_fragments(candidates, needed, &*manager.placement, &mut || master.env.random());
     let nodes = nodes.ok_or(no_place)?;
-    nodes.iter().for_each(|node| manager.nodes.expect_bytes(*node, length.cast_signed()));
-    Ok(nodes)
+    nodes.iter().for_each(|node| manager.nodes.expect_bytes(*node, class, length.cast_signed()));
+    Ok((class, nodes))
 }
 
 /// Stripes that already depend on one host may be compacted, or their space would never be freed.

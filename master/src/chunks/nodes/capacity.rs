@@ -3,8 +3,10 @@
 use super::{Node, Nodes, load};
 use crate::chunks::placement::{Candidate, Health};
 use dfs_proto::limits::OPERATION_MS;
+use dfs_proto::storage::StorageClass;
 use dfs_proto::v1::{self, Heartbeat};
 use dfs_proto::{ByteLen, NodeId};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Space of all daemons that are not dead, in bytes.
@@ -30,6 +32,30 @@ impl Nodes {
         table.nodes.values().filter_map(|node| node.candidate(now, least, &medians)).collect()
     }
 
+    /// The same among the daemons with working disks of a class, with the space of those disks.
+    pub fn candidates_in(&self, class: StorageClass, least: ByteLen) -> Vec<Candidate> {
+        let now = self.clock.boot();
+        let table = self.table();
+        let medians = table.medians();
+        let candidate = |node: &Node| {
+            let (free, total) = space_in(node.heartbeat.as_ref()?, class, least);
+            let has_class = class == StorageClass::NONE || total.get() > 0;
+            has_class.then_some(Candidate { free, total, ..node.candidate(now, least, &medians)? })
+        };
+        table.nodes.values().filter_map(candidate).collect()
+    }
+
+    /// The classes that disks have, each with its hosts.
+    pub fn classes(&self) -> BTreeMap<StorageClass, BTreeSet<String>> {
+        let mut classes = BTreeMap::<_, BTreeSet<_>>::new();
+        for node in self.table().nodes.values() {
+            for dir in node.heartbeat.iter().flat_map(|beat| &beat.dirs).filter(|dir| dir.class != 0) {
+                classes.entry(StorageClass(dir.class)).or_default().insert(node.row.host.clone());
+            }
+        }
+        classes
+    }
+
     /// Whether all daemons that take chunks have reported less free space than `least`. A recently seen
     /// daemon counts too, because it may return before the writer gives up. With a `quorum` above 1 it
     /// suffices that fewer daemons than that have space.
@@ -49,10 +75,15 @@ impl Nodes {
     /// Adjusts a daemon's free space, until its next heartbeat, for bytes that it is about to store or
     /// delete. Otherwise all decisions between two heartbeats would choose the same emptiest daemon and
     /// overfill it.
-    pub fn expect_bytes(&self, node: NodeId, more: i64) {
+    pub fn expect_bytes(&self, node: NodeId, class: StorageClass, more: i64) {
         let mut table = self.table();
         if let Some(beat) = table.nodes.get_mut(&node).and_then(|node| node.heartbeat.as_mut()) {
             beat.free_bytes = beat.free_bytes.saturating_sub_signed(more).min(beat.total_bytes);
+
+            let own = beat.dirs.iter_mut().filter(|dir| class != StorageClass::NONE && serves(dir, class));
+            if let Some(dir) = own.max_by_key(|dir| dir.free_bytes) {
+                dir.free_bytes = dir.free_bytes.saturating_sub_signed(more).min(dir.total_bytes);
+            }
         }
     }
 
@@ -98,6 +129,23 @@ impl Node {
 fn free_for(beat: &Heartbeat, least: ByteLen) -> ByteLen {
     let takes = |dir: &v1::DirState| !dir.failed && dir.free_bytes >= least.get();
     ByteLen(if beat.dirs.is_empty() || beat.dirs.iter().any(takes) { beat.free_bytes } else { 0 })
+}
+
+fn serves(dir: &v1::DirState, class: StorageClass) -> bool {
+    StorageClass(dir.class) == class && !dir.failed && !dir.draining
+}
+
+/// A daemon's free and total space in a class. As in [`free_for`], one directory must have `least` bytes.
+pub(crate) fn space_in(beat: &Heartbeat, class: StorageClass, least: ByteLen) -> (ByteLen, ByteLen) {
+    if class == StorageClass::NONE {
+        return (free_for(beat, least), ByteLen(beat.total_bytes));
+    }
+
+    let own = || beat.dirs.iter().filter(|dir| serves(dir, class));
+    let total: u64 = own().map(|dir| dir.total_bytes).sum();
+    let fits = own().any(|dir| dir.free_bytes >= least.get());
+    let free: u64 = if fits { own().map(|dir| dir.free_bytes).sum() } else { 0 };
+    (ByteLen(free.min(beat.free_bytes)), ByteLen(total.min(beat.total_bytes)))
 }
 
 #[cfg(test)]

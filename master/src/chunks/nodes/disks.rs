@@ -3,12 +3,10 @@
 use super::{Node, Nodes};
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::replicas;
+use dfs_proto::limits::WANTED_SEALS_MAX;
 use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::v1::{DirState, Disk};
 use dfs_proto::{ChunkId, NodeId};
-
-/// The most seals that one heartbeat starts.
-const SEALS_MAX: usize = 256;
 
 impl Nodes {
     /// The disks of every daemon that has reported to this leader.
@@ -52,7 +50,9 @@ impl Nodes {
 
 /// Seals the open chunks that a daemon wants to move off a draining disk.
 pub fn seal_wanted(manager: &ChunkManager, node: NodeId, chunks: &[u64]) {
-    for chunk in chunks.iter().take(SEALS_MAX).filter_map(|chunk| replicas::read(manager, ChunkId(*chunk))) {
+    for chunk in
+        chunks.iter().take(WANTED_SEALS_MAX).filter_map(|chunk| replicas::read(manager, ChunkId(*chunk)))
+    {
         if chunk.phase() == Phase::Open && chunk.nodes.contains(&node.get()) {
             manager.tasks.seal(ChunkId(chunk.chunk), false);
         }

@@ -12,6 +12,7 @@ mod sample;
 mod status;
 mod windows;
 
+pub(crate) use capacity::space_in;
 pub use orders::OrderError;
 
 use super::placement::{self, Domain, Health, Holder};
@@ -315,7 +316,8 @@ impl Nodes {
                 in_maintenance: node.is_some_and(|node| node.maintenance_left(now).is_some()),
                 reported: node.is_some_and(|node| node.reported),
                 fill: node.and_then(|node| node.heartbeat.as_ref()).map_or(1000, |beat| {
-                    placement::fill(ByteLen(beat.free_bytes), ByteLen(beat.total_bytes))
+                    let (free, total) = space_in(beat, chunk.storage_class(), ByteLen(0));
+                    placement::fill(free, total)
                 }),
             }
         };

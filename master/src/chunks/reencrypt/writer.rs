@@ -92,6 +92,7 @@ impl<'t> Writer<'t> {
             forward_nodes: self.chunk.nodes().skip(1).map(NodeId::get).collect(),
             token: token(self.manager, self.chunk.id, Rights::APPEND),
             capacity: self.chunk.description.length,
+            class: self.chunk.description.class,
             ..AppendRequest::default()
         };
 

@@ -7,16 +7,17 @@ use super::plan::{Step, Urgency};
 use super::queue::{Claim, Repairs};
 use super::senders::Senders;
 use super::targets::MoveTargets;
-use crate::chunks::host_loss;
 use crate::chunks::manager::ChunkManager;
-use crate::chunks::nodes::{OrderError, PendingReplicas, hex};
-use crate::chunks::placement::Candidate;
+use crate::chunks::nodes::{OrderError, PendingReplicas, hex, space_in};
+use crate::chunks::placement::{Candidate, Health, Holder};
 use crate::chunks::replicas::{self, record_replica_error};
 use crate::chunks::stripe::{Member, Stripe};
 use crate::chunks::task_queue::Task;
+use crate::chunks::{classes, host_loss};
 use crate::leader::NotLeading;
 use crate::leader::job::{BackgroundJob, Progress};
 use dfs_proto::limits::{BUSY_DISKS_MAX, COPY_WAIT_MS, RECORD_MAX, SLOWEST_COPY};
+use dfs_proto::storage::StorageClass;
 use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::v1::{self, ChunkState, ErrorCode, order, system};
 use dfs_proto::{ByteLen, ChunkId, NodeId};
@@ -24,6 +25,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use std::borrow::Cow;
 use std::cell::LazyCell;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -40,6 +42,9 @@ const LIVENESS_POLL: Duration = Duration::from_secs(1);
 /// The claim of a chunk, and for a fragment that of its stripe, so that two fragments never move to one
 /// daemon.
 type Claims<'a> = Vec<Claim<'a>>;
+
+/// Each class is balanced by itself.
+type Forecasts = BTreeMap<StorageClass, Forecast>;
 
 /// The job that copies and drops replicas.
 pub struct Repairer(pub Arc<ChunkManager>);
@@ -62,18 +67,19 @@ impl BackgroundJob for Repairer {
         let Self(manager) = self;
         let repairs = &manager.repairs;
         let mut running = FuturesUnordered::new();
-        let mut forecast = Forecast::default();
+        let mut forecasts = Forecasts::new();
         let mut senders = Senders::default();
         loop {
             if repairs.inner().closed {
                 return;
             }
 
-            forecast.expire(manager.now());
+            forecasts.values_mut().for_each(|forecast| forecast.expire(manager.now()));
             while running.len() < STEPS_AT_ONCE
                 && let Some((chunk, claim, mut step)) =
-                    next_step(repairs, || first_step(&manager, &forecast)).await
+                    next_step(repairs, || first_step(&manager, &forecasts)).await
             {
+                let class = chunk.storage_class();
                 let mut pending = None;
                 let mut involved = Vec::new();
                 let mut sender = None;
@@ -82,19 +88,23 @@ impl BackgroundJob for Repairer {
                     let Some(replica) = manager.nodes.begin_replicas([*to]) else { continue };
                     pending = Some(replica);
                     repairs.begin(*to);
-                    involved = forecast_copy(&manager, &mut forecast, &chunk, *to);
-                    manager.nodes.expect_bytes(*to, i64::try_from(chunk.committed).unwrap_or(i64::MAX));
+                    involved = forecast_copy(&manager, forecasts.entry(class).or_default(), &chunk, *to);
+                    manager.nodes.expect_bytes(
+                        *to,
+                        class,
+                        i64::try_from(chunk.committed).unwrap_or(i64::MAX),
+                    );
 
                     let faults = repairs.faults(ChunkId(chunk.chunk));
                     sender = senders
                         .begin(sources, |node| (faults.contains_key(&node), manager.nodes.health(node)));
                 }
                 let work = run_step(&manager, chunk, claim, step, pending);
-                running.push(futures::future::join(work, std::future::ready((involved, sender))));
+                running.push(futures::future::join(work, std::future::ready((class, involved, sender))));
             }
 
             tokio::select! {
-                Some((result, (involved, sender))) = running.next(), if !running.is_empty() => {
+                Some((result, (class, involved, sender))) = running.next(), if !running.is_empty() => {
                     if result.is_err() {
                         return;
                     }
@@ -102,7 +112,7 @@ impl BackgroundJob for Repairer {
                         senders.end(sender);
                     }
                     for node in involved {
-                        forecast.end(node, manager.now());
+                        forecasts.entry(class).or_default().end(node, manager.now());
                     }
                 }
                 () = repairs.wake.notified() => {}
@@ -118,7 +128,7 @@ fn forecast_copy(
     chunk: &ChunkState,
     to: NodeId,
 ) -> Vec<NodeId> {
-    let space_of = |beat: &v1::Heartbeat| (ByteLen(beat.free_bytes), ByteLen(beat.total_bytes));
+    let space_of = |beat: &v1::Heartbeat| space_in(beat, chunk.storage_class(), ByteLen(0));
     let mut involved = Vec::new();
     for node in chunk.nodes.iter().copied().map(NodeId).chain([to]) {
         if let Some(space) = manager.nodes.read_heartbeat(node, space_of) {
@@ -148,7 +158,7 @@ async fn next_step<T>(repairs: &Repairs, first_step: impl Fn() -> (Option<T>, bo
 /// Examines the most urgent chunks. Returns a step, and whether any chunk left the queue without one.
 fn first_step<'a>(
     manager: &'a ChunkManager,
-    forecast: &Forecast,
+    forecasts: &Forecasts,
 ) -> (Option<(ChunkState, Claims<'a>, Step)>, bool) {
     let repairs = &manager.repairs;
     let mut forgotten = false;
@@ -177,6 +187,7 @@ fn first_step<'a>(
             }
     };
 
+    let at_rest = Forecast::default();
     let mut is_waiting = false;
     for id in repairs.first() {
         let Some(chunk) = read_repairable(manager, id) else {
@@ -187,22 +198,23 @@ fn first_step<'a>(
 
         let member = Member::of(manager, chunk.clone());
         let stripe = Stripe::of(manager, &chunk);
-        let mut step = if stripe.is_none() && !is_waiting {
-            sampled_step(manager, forecast, &member)
-        } else {
-            Step::Nothing
-        };
+        let forecast = forecasts.get(&chunk.storage_class()).unwrap_or(&at_rest);
+        let is_plain = stripe.is_none() && chunk.storage_class() == StorageClass::NONE;
+        let mut step =
+            if is_plain && !is_waiting { sampled_step(manager, forecast, &member) } else { Step::Nothing };
         if step == Step::Nothing {
-            if stripe.is_none() && must_wait(&member) {
+            if is_plain && must_wait(&member) {
                 is_waiting = true;
                 continue;
             }
 
-            let subject = subject(manager, stripe.as_ref(), &member, &all);
-            let free = if stripe.is_some() {
-                Cow::Owned(with_slots(&subject.candidates))
-            } else {
+            let in_class = candidates_in_class(manager, stripe.as_ref(), &member);
+            let subject =
+                subject(manager, stripe.as_ref(), &member, in_class.as_ref().unwrap_or_else(|| &all));
+            let free = if is_plain {
                 Cow::Borrowed(free.as_slice())
+            } else {
+                Cow::Owned(with_slots(&subject.candidates))
             };
             step = plan(manager, forecast, &chunk, &subject, &free);
 
@@ -232,6 +244,29 @@ fn first_step<'a>(
     }
 
     (None, forgotten)
+}
+
+/// None: the chunk has no class.
+fn candidates_in_class(
+    manager: &ChunkManager,
+    stripe: Option<&Stripe>,
+    member: &Member,
+) -> Option<Vec<Candidate>> {
+    if member.state.storage_class() == StorageClass::NONE {
+        return None;
+    }
+
+    let mut others: Vec<&Holder> = Vec::new();
+    for one in stripe.map_or(std::slice::from_ref(member), |stripe| &stripe.members) {
+        let stays = |holder: &&Holder| {
+            holder.health != Health::Dead && !holder.draining && !one.faults.contains_key(&holder.node)
+        };
+        others.extend(one.holders.iter().filter(stays));
+    }
+
+    let urgency = subject(manager, stripe, member, &[]).replicas().urgency();
+    let lacks_replica = matches!(urgency, Some(Urgency::UnderReplicated(_) | Urgency::Kept(_)));
+    Some(classes::candidates_for_repair(manager, &member.state, &others, lacks_replica))
 }
 
 fn plan(
@@ -342,6 +377,7 @@ pub async fn copy(
         source_nodes,
         bytes_per_second: limit,
         anew: rebuild,
+        class: chunk.class,
         origin: Stripe::of(manager, chunk).map(|stripe| stripe.locator(manager)),
     });
 
@@ -457,7 +493,11 @@ async fn drop_replica(
     tracing::info!(chunk = %id, node = hex(node), "a replica was dropped from its chunk");
     manager.repairs.clear_fault(id, node);
     if let Some(chunk) = replicas::read(manager, id) {
-        manager.nodes.expect_bytes(node, -i64::try_from(chunk.committed).unwrap_or(i64::MAX));
+        manager.nodes.expect_bytes(
+            node,
+            chunk.storage_class(),
+            -i64::try_from(chunk.committed).unwrap_or(i64::MAX),
+        );
     }
     manager.tasks.add(Task::Delete { node, chunk: id }, false);
     Ok(true)

@@ -234,7 +234,10 @@ fn check_found(manager: &ChunkManager, node: NodeId, found: &[ChunkFound], is_de
         let read =
             state::is_reserved(&*kv, id).and_then(|reserved| Ok((reserved, state::chunk_state(&*kv, id)?)));
         let chunk = match read {
-            Ok((true, _)) => continue,
+            Ok((true, _)) => {
+                manager.classes.note_replica(replica, None);
+                continue;
+            }
             Ok((false, chunk)) => chunk,
             Err(error) => {
                 store_failed("reading a chunk", &error);
@@ -242,6 +245,9 @@ fn check_found(manager: &ChunkManager, node: NodeId, found: &[ChunkFound], is_de
             }
         };
 
+        if chunk.is_some() {
+            manager.classes.note_replica(replica, chunk.as_ref());
+        }
         match evaluate(node, replica, chunk.as_ref(), &cluster) {
             // A write may have been lost while the disk hung. An order checks that the whole replica is
             // durable.

@@ -16,7 +16,7 @@ use crate::leader::store_failed;
 use crate::state;
 use dfs_proto::v1::ChunkState;
 use dfs_proto::v1::chunk_state::Phase;
-use dfs_proto::{ChunkId, SessionId};
+use dfs_proto::{ByteLen, ChunkId, SessionId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -149,7 +149,14 @@ impl ChunkScanner {
     fn scan_page(&self, scan: &mut Scan, page: &[ChunkState]) {
         let manager = &*self.manager;
         let candidates = manager.nodes.candidates();
-        let targets = MoveTargets::new(&candidates);
+        let classes: BTreeSet<_> = page.iter().map(ChunkState::storage_class).collect();
+        let in_classes: Vec<_> =
+            classes.iter().map(|class| manager.nodes.candidates_in(*class, ByteLen(0))).collect();
+        let targets: BTreeMap<_, _> =
+            classes.into_iter().zip(in_classes.iter().map(|own| MoveTargets::new(own))).collect();
+
+        let full_classes = manager.classes.full(manager.now());
+        let trash_bytes = manager.leader.master.tree().trash_bytes;
         let current_key = manager.current_key();
         let below_key = manager.rewrite_below_key();
         let uses_forms = manager.uses_forms();
@@ -157,9 +164,13 @@ impl ChunkScanner {
 
         for chunk in page.iter().filter(|chunk| !chunk.is_fragment()) {
             let id = ChunkId(chunk.chunk);
+            let targets = &targets[&chunk.storage_class()];
             scan.examined += 1;
             if uses_forms {
-                manager.conversions.queue().note(chunk, manager.now(), merge_delay);
+                // The data of removed files leaves a full class, and a removal changes no chunk's row.
+                let pressure =
+                    if full_classes.contains(&chunk.storage_class()) { trash_bytes + 1 } else { 0 };
+                manager.conversions.queue().note(chunk, pressure, manager.now(), merge_delay);
             }
             let is_needed = replicas::is_needed(manager, chunk);
             count(&mut scan.summary, &manager.nodes, chunk, is_needed);
@@ -182,8 +193,8 @@ impl ChunkScanner {
             if is_sealed && is_needed {
                 if let Some(stripe) = Stripe::of(manager, chunk) {
                     count_stripe(&mut scan.summary, &manager.nodes, &stripe);
-                    repair::consider_stripe(manager, &stripe, &targets);
-                } else if !repair::consider_state(manager, chunk, &targets) && chunk.live > 0 {
+                    repair::consider_stripe(manager, &stripe, targets);
+                } else if !repair::consider_state(manager, chunk, targets) && chunk.live > 0 {
                     count_without_source(
                         &mut scan.summary,
                         &manager.nodes,

@@ -122,7 +122,7 @@ fn sum(bytes: &[u64]) -> u64 {
 
 /// A daemon takes only one replica of a byte, so what a few have beyond the others is of no use. If there are
 /// fewer daemons than replicas, each takes one.
-fn fitting(mut free: Vec<u64>, replicas: usize) -> u64 {
+pub fn fitting(mut free: Vec<u64>, replicas: usize) -> u64 {
     free.sort_unstable_by_key(|bytes| Reverse(*bytes));
     let copies = replicas.min(free.len());
     let without_largest = |count: usize| sum(&free[count..]) / (copies - count) as u64;

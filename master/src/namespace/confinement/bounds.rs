@@ -2,6 +2,7 @@
 //! value that the inode already has, are always allowed.
 
 use crate::leader::confined_settings::ConfinedSettings;
+use dfs_proto::storage::StorageClass;
 use dfs_proto::units::format_bytes;
 use dfs_proto::v1::{Attr, ClusterRow, ErrorCode, SetAttr, TiersRow, tree_change};
 use dfs_proto::{FsError, FsResult};
@@ -60,6 +61,15 @@ impl Bounds<'_> {
         let is_offered = |id| self.tiers.get(id).is_some_and(|tier| settings.tiers.contains(&tier.name));
         if set.tier.take_if(|new| ![0, old].contains(&new.tier) && !is_offered(new.tier)).is_some() {
             refuse("only the tiers that are offered to it", "tiers");
+        }
+
+        let old = current.classes.unwrap_or_default();
+        let is_allowed = |class: StorageClass| {
+            [StorageClass::NONE, old.hot(), old.cold()].contains(&class)
+                || settings.classes.iter().any(|name| name.parse() == Ok(class))
+        };
+        if set.classes.take_if(|new| !is_allowed(new.hot()) || !is_allowed(new.cold())).is_some() {
+            refuse("only the classes that are offered to it", "classes");
         }
         result
     }

@@ -150,7 +150,7 @@ impl<'c> Confinement<'c> {
         let inodes = match request {
             request::Op::Mutation(v1::Mutation { op: Some(op) }) => {
                 if let mutation::Op::Touch(touch) = op {
-                    touch.items.truncate(if rule.read_only { 0 } else { TOUCHES_MAX });
+                    touch.items.truncate(if rule.read_only && !touch.notes_reads { 0 } else { TOUCHES_MAX });
                     touch.items.retain_mut(|item| self.check_usable(rule.translate(&mut item.ino)).is_ok());
                 }
                 match op {

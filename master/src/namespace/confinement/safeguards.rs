@@ -177,6 +177,7 @@ impl Confinement<'_> {
             replicas: Some(alloc.replicas),
             min_replicas: Some(alloc.min_replicas),
             chunk_size: Some(alloc.chunk_size),
+            classes: Some(v1::ClassPolicy { class: alloc.class, ..v1::ClassPolicy::default() }),
             ..v1::SetAttr::default()
         };
         let mut allowed = wanted;
@@ -194,6 +195,7 @@ impl Confinement<'_> {
         alloc.replicas = allowed.replicas.unwrap_or(0);
         alloc.min_replicas = allowed.min_replicas.unwrap_or(0);
         alloc.chunk_size = allowed.chunk_size.unwrap_or(0);
+        alloc.class = allowed.classes.unwrap_or_default().class;
         Ok(())
     }
 

@@ -18,7 +18,7 @@ use super::write_grants::Effects;
 use crate::chunks::allocate::place;
 use crate::chunks::locations::Appends;
 use crate::chunks::space::pacing;
-use crate::chunks::{host_loss, write_quorum};
+use crate::chunks::{classes, host_loss, write_quorum};
 use crate::leader::{LeaderResult, NotLeading, store_failed};
 use crate::state::history::views;
 use crate::state::lease_hints::{INODES_PER_BUCKET, bucket_of};
@@ -287,7 +287,10 @@ async fn prepare(
             follow_up.creating = Some(Creating::begin(link, new_inode, asked.cred.uid));
         }
         mutation::Op::CopyRange(copy) if is_new => write_quorum::check_copy(chunks, copy)?,
-        mutation::Op::SetAttr(set) if is_new => host_loss::check_policy(chunks, set)?,
+        mutation::Op::SetAttr(set) if is_new => {
+            host_loss::check_policy(chunks, set)?;
+            classes::check_policy(chunks, set).await?;
+        }
         mutation::Op::Commit(commit) => {
             let ino = InodeNo(commit.ino);
             let has_ranges = link.namespace.tables().leases.ranges_of(link.session, ino).is_some();

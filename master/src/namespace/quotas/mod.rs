@@ -15,13 +15,19 @@ pub use windows::{
 };
 
 use super::link::SessionLink;
+use crate::chunks::classes;
 use crate::leader::store_failed;
+use crate::state;
 use crate::state::usage::{self, Limit};
 use dfs_proto::InodeNo;
 use dfs_proto::v1::{self, FsStats};
 
-/// Makes statfs show the nearest limits above an inode.
+/// Makes statfs show an inode's class, and the nearest limits above it.
 pub fn limit_stats(link: &SessionLink, cred: &v1::Cred, ino: InodeNo, stats: &mut FsStats) {
+    if let Ok(Some(attr)) = state::attr(&*link.namespace.kv(), ino) {
+        classes::space::limit_stats(&link.namespace.chunks, &attr, stats);
+    }
+
     let limits = usage::limits_for(&*link.namespace.kv(), ino, cred)
         .map_err(|error| store_failed("reading quotas", &error))
         .unwrap_or_default();

@@ -57,8 +57,12 @@ impl Disks for AdminService {
             ));
         }
 
-        let op =
-            order::Op::Disk(DiskOrder { path: request.path.clone(), change: request.change, has_failed });
+        let op = order::Op::Disk(DiskOrder {
+            path: request.path.clone(),
+            change: request.change,
+            has_failed,
+            class: request.class,
+        });
         match manager.nodes.order(term.leader.number, node, &op, Instant::now() + ORDER_WAIT).await {
             Ok(_) => {}
             Err(OrderError::Refused(error)) => return Err(refusal(&error.message)),
@@ -67,7 +71,7 @@ impl Disks for AdminService {
 
         // The caller's next list should show it.
         let deadline = Instant::now() + REPORT_WAIT;
-        while !shows(manager.nodes.disk(node, &request.path), request.change()) && Instant::now() < deadline {
+        while !shows(manager.nodes.disk(node, &request.path), &request) && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
         }
         Ok(Response::new(ChangeDiskReply {}))
@@ -83,8 +87,10 @@ fn is_repair_pending(manager: &ChunkManager, node: NodeId) -> bool {
     !is_examined || !has_reported || !is_checked || manager.repairs.faults_by_node().contains_key(&node)
 }
 
-fn shows(dir: Option<DirState>, change: DiskChange) -> bool {
+fn shows(dir: Option<DirState>, request: &ChangeDiskRequest) -> bool {
+    let change = request.change();
     match dir {
+        Some(dir) if change == DiskChange::SetClass => dir.class == request.class,
         Some(dir) => change != DiskChange::Remove && dir.draining == (change == DiskChange::Drain),
         None => change == DiskChange::Remove,
     }

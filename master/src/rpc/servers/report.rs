@@ -1,5 +1,6 @@
 //! The parts of the overview and of the metrics that concern single servers: their space, risks and stops.
 
+use crate::chunks::classes;
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::placement::{Candidate, min_free_space};
 use crate::chunks::repair::drain::{self, Drain};
@@ -55,6 +56,7 @@ pub fn add_to(
     add_lack_of_space(&term.chunks, warnings);
     warnings.extend(Concern::DaemonUnreachable, term.chunks.nodes.unreachable());
     warnings.extend(Concern::DiskDrain, term.chunks.nodes.stalled_disk_drains());
+    warnings.extend(Concern::Classes, classes::warnings(&term.chunks));
     add_maintenance(&term.chunks, overview, warnings);
     add_drains(&term.chunks, status, overview, warnings)
         .map_err(|error| Status::internal(store_failed("reading a daemon's chunks", &error).to_string()))

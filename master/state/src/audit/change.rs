@@ -150,6 +150,8 @@ fn attributes(set: &v1::SetAttr) -> Vec<Option<String>> {
         named("chunk_size", set.chunk_size),
         named("erasure", set.erasure),
         named("tier", set.tier.map(|policy| policy.tier)),
+        named("class", set.classes.map(v1::ClassPolicy::hot)),
+        named("cold_class", set.classes.map(v1::ClassPolicy::cold)),
         (set.atime.is_some() || set.atime_now || set.mtime.is_some() || set.mtime_now)
             .then(|| "times".to_owned()),
     ]

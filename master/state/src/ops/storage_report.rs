@@ -1,6 +1,6 @@
 //! The storage report of a file: its bytes by form, and how many of them are due for another one.
 
-use crate::forms::policy::Policies;
+use crate::forms::policy::{Policies, Storage};
 use crate::forms::tiers;
 use crate::keys;
 use crate::kv::Tx;
@@ -25,15 +25,15 @@ pub fn of(tx: &Tx<'_>, cluster: &ClusterRow, file: &Attr, slices: &[Placed]) -> 
         let Some((chunk, extent)) = tx.find_chunk(id)?.zip(tx.row(&keys::extent(id, at))?) else { continue };
 
         add_usage(&mut report.forms, chunk.usage(slice.length, slice.length));
-        let form = chunk.form();
+        let current = Storage::of(&chunk);
         let due = policies.of_extent_in(tx, &chunk, at, &extent)?;
         let replicas = replication_factor::of(cluster, file) as usize..=chunk.wanted_replicas as usize;
         let awaits_replica_change =
-            form.has_replicas() && (is_changing || !replicas.contains(&chunk.nodes.len()));
-        if due != form || awaits_replica_change {
+            current.form.has_replicas() && (is_changing || !replicas.contains(&chunk.nodes.len()));
+        if due != current || awaits_replica_change {
             report.pending_bytes += slice.length;
-            report.pending_chunks.extend((due != form).then_some(slice.chunk));
-        } else if policies.of_file(file, form) != form {
+            report.pending_chunks.extend((due != current).then_some(slice.chunk));
+        } else if policies.of_file(file, current) != current {
             report.shared_bytes += slice.length;
         }
     }

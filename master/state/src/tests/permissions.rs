@@ -251,7 +251,7 @@ fn times_follow_utimensat() {
     let touch = |seconds| {
         let atime = Some(Timestamp { seconds, nanos: 0 });
         let items = vec![v1::TouchItem { ino: file.ino, atime, found: None }];
-        w.mutate(&user(6), mutation::Op::Touch(v1::Touch { items })).unwrap();
+        w.mutate(&user(6), mutation::Op::Touch(v1::Touch { items, notes_reads: false })).unwrap();
         w.attr(file.ino).unwrap()
     };
 
@@ -267,7 +267,7 @@ fn a_late_access_time_update_keeps_a_time_set_since() {
     let (w, _, file) = world();
     let read = |atime, found| {
         let items = vec![v1::TouchItem { ino: file.ino, atime, found }];
-        w.mutate(&user(6), mutation::Op::Touch(v1::Touch { items })).unwrap();
+        w.mutate(&user(6), mutation::Op::Touch(v1::Touch { items, notes_reads: false })).unwrap();
         w.attr(file.ino).unwrap().atime
     };
 

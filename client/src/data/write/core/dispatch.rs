@@ -538,6 +538,7 @@ fn append(chunk: &OpenChunk, id: u64, record: Option<(InodeNo, &Record)>, sync: 
         forward_nodes: chunk.access.replicas.iter().skip(1).map(|replica| replica.node).collect(),
         token: chunk.access.token.clone(),
         capacity: chunk.access.capacity,
+        class: chunk.access.class,
         ..v1::AppendRequest::default()
     };
 

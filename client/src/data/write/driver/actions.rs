@@ -217,6 +217,8 @@ impl Writer {
                 placements: beside,
                 nonce: 0,
                 min_replicas: policy.min_replicas,
+                class: policy.class,
+                is_strict: policy.is_strict,
             };
 
             let answer = this.master.mutate(&Cred::default(), mutation::Op::AllocChunks(request)).await;

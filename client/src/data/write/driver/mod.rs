@@ -131,7 +131,7 @@ pub(crate) struct Writer {
 }
 
 fn policy_of(defaults: Defaults) -> PoolPolicy {
-    PoolPolicy { replicas: defaults.replicas, chunk_size: defaults.chunk_size, min_replicas: 0 }
+    PoolPolicy { replicas: defaults.replicas, chunk_size: defaults.chunk_size, ..PoolPolicy::default() }
 }
 
 impl Writer {

@@ -104,7 +104,7 @@ fn settings(memory: u64) -> Settings {
 
 impl World {
     pub fn new(capacity: u64, memory: u64) -> Self {
-        let policy = PoolPolicy { replicas: 2, chunk_size: capacity, min_replicas: 0 };
+        let policy = PoolPolicy { replicas: 2, chunk_size: capacity, ..PoolPolicy::default() };
         Self {
             core: Core::new(settings(memory), policy),
             now: Duration::from_secs(100),

@@ -64,6 +64,7 @@ impl Client {
             }
 
             let _reading = leases.begin_reading(file.ino);
+            inner.note_read(&attr);
             if !file.noatime.load(Ordering::Relaxed) {
                 inner.accessed(&attr);
             }

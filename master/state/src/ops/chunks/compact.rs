@@ -144,6 +144,7 @@ fn create_target(s: &mut ApplyContext<'_>, id: ChunkId, new: &v1::NewChunk) -> O
         fragment_of: 0,
         former_form: new.former_form,
         nonce: new.nonce,
+        class: new.class,
     };
     forms::create(s, &mut chunk)?;
 

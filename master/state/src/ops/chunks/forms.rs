@@ -6,8 +6,11 @@ use crate::keys::{self, tag};
 use crate::ops::chunks::compact::take_reservation;
 use crate::ops::chunks::lifecycle::{check_nodes, delete_rows};
 use crate::rows::{OpResult, decode, refused};
+use dfs_proto::limits::REAP_ROWS_MAX;
 use dfs_proto::storage::CODES;
-use dfs_proto::v1::{Attr, ChunkState, ErrorCode, NodeRow, SetAttr};
+use dfs_proto::v1::{
+    Attr, ChunkState, ClassPolicy, ClearClasses, Empty, ErrorCode, NodeRow, SetAttr, system_answer,
+};
 use dfs_proto::{ChunkId, NodeId};
 use std::collections::BTreeSet;
 
@@ -56,7 +59,7 @@ pub(super) fn drop_parts(s: &mut ApplyContext<'_>, chunk: &ChunkState) -> OpResu
     if chunk.form().tier == 0 { Ok(()) } else { tiers::drop_objects(s, chunk) }
 }
 
-/// Applies the erasure and tier policy of a setattr. A policy for a tier that does not exist has no effect.
+/// Applies the erasure, tier and class policy of a setattr. A policy for a tier that does not exist has no effect.
 pub(crate) fn set_policy(s: &mut ApplyContext<'_>, attr: &mut Attr, op: &SetAttr) -> OpResult<()> {
     if let Some(policy) = op.erasure {
         if !policy.form().is_valid() {
@@ -78,6 +81,29 @@ pub(crate) fn set_policy(s: &mut ApplyContext<'_>, attr: &mut Attr, op: &SetAttr
     if let Some(policy) = op.tier {
         attr.tier = (policy.tier != 0).then_some(policy);
     }
-    s.cluster.uses_forms |= attr.erasure.is_some() || attr.tier.is_some();
+    if let Some(policy) = op.classes {
+        attr.classes = (policy != ClassPolicy::default()).then_some(policy);
+    }
+    s.cluster.uses_forms |= attr.erasure.is_some() || attr.tier.is_some() || attr.classes.is_some();
     Ok(())
+}
+
+/// Records that chunks are not wholly on disks of their class. A fragment stands for its chunk.
+pub(crate) fn clear_classes(s: &mut ApplyContext<'_>, op: &ClearClasses) -> OpResult<system_answer::Body> {
+    if op.chunks.len() > REAP_ROWS_MAX {
+        return refused(ErrorCode::ErrorInvalid, "too many chunks in one command");
+    }
+
+    for id in &op.chunks {
+        let Some(named) = s.tx.find_chunk(ChunkId(*id))? else { continue };
+        let whole = ChunkId(if named.is_fragment() { named.fragment_of } else { named.chunk });
+        let form = s.tx.find_chunk(whole)?.unwrap_or_default().form();
+
+        for member in form.fragments(whole).chain([whole]) {
+            if let Some(chunk) = s.tx.find_chunk(member)? {
+                s.tx.put_chunk(&ChunkState { class: 0, ..chunk });
+            }
+        }
+    }
+    Ok(system_answer::Body::Empty(Empty {}))
 }

@@ -51,6 +51,7 @@ pub fn alloc(s: &mut ApplyContext<'_>, by: &Caller<'_>, op: &v1::AllocChunks) ->
             counted_cut_bytes: s.contains_tenants().then_some(0),
             data_key: s.cluster.data_key,
             nonce: op.nonce,
+            class: op.class,
             ..ChunkState::default()
         };
 

@@ -125,8 +125,17 @@ pub(crate) fn check(s: &mut ApplyContext<'_>, session: SessionId, op: &Op) -> Op
 }
 
 fn only_sets_policy(set: &v1::SetAttr) -> bool {
-    let v1::SetAttr { ino, replicas, min_replicas, chunk_size, erasure, tier, .. } = *set;
-    *set == v1::SetAttr { ino, replicas, min_replicas, chunk_size, erasure, tier, ..v1::SetAttr::default() }
+    let v1::SetAttr { ino, replicas, min_replicas, chunk_size, erasure, tier, classes, .. } = *set;
+    *set == v1::SetAttr {
+        ino,
+        replicas,
+        min_replicas,
+        chunk_size,
+        erasure,
+        tier,
+        classes,
+        ..v1::SetAttr::default()
+    }
 }
 
 /// Others may set quotas and retentions, and have snapshots of the whole target.

@@ -148,6 +148,11 @@ pub fn touch(s: &mut ApplyContext<'_>, op: &v1::Touch) -> OpResult<v1::answer::B
     }
 
     for item in &op.items {
+        if op.notes_reads {
+            note_read(s, InodeNo(item.ino))?;
+            continue;
+        }
+
         let (Some(atime), Some(mut inode)) =
             (item.atime, s.tx.find_inode(InodeNo(item.ino))?.filter(|inode| !inode.is_retained()))
         else {
@@ -161,4 +166,14 @@ pub fn touch(s: &mut ApplyContext<'_>, op: &v1::Touch) -> OpResult<v1::answer::B
     }
 
     Ok(v1::answer::Body::Empty(v1::Empty {}))
+}
+
+/// Restarts the delays of a policy that counts reads.
+fn note_read(s: &mut ApplyContext<'_>, ino: InodeNo) -> OpResult<()> {
+    let Some(mut inode) = s.tx.find_inode(ino)? else { return Ok(()) };
+    if ino.is_live() && !inode.is_retained() && inode.attr.read_interval_s().is_some() {
+        inode.attr.read_s = u32::try_from(s.now.seconds).unwrap_or(u32::MAX);
+        s.tx.put_inode(&inode);
+    }
+    Ok(())
 }

@@ -167,7 +167,7 @@ fn defragmentation_lists_no_range_even_of_a_file_that_was_read() {
     assert!(since("defragmented").iter().all(|change| change.ino != ino));
 
     let items = vec![v1::TouchItem { ino, atime: Some(w.now()), found: None }];
-    w.mutate(&root(), mutation::Op::Touch(v1::Touch { items })).unwrap();
+    w.mutate(&root(), mutation::Op::Touch(v1::Touch { items, notes_reads: false })).unwrap();
     let changes = since("read");
     assert!(changes.iter().any(|change| change.ino == ino));
     assert_eq!(ranges(&changes), []);

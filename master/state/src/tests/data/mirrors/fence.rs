@@ -91,7 +91,7 @@ fn others_change_a_target_only_once_it_is_promoted() {
         }
 
         let items = vec![v1::TouchItem { ino, atime: Some(w.now()), found: None }];
-        w.mutate(&root(), Op::Touch(v1::Touch { items })).unwrap();
+        w.mutate(&root(), Op::Touch(v1::Touch { items, notes_reads: false })).unwrap();
         assert_eq!(w.walk(top), before);
         advance(next);
     }

@@ -1,0 +1,95 @@
+//! Whether the daemons of a class suffice. A class never weakens the spread over hosts.
+
+use crate::chunks::placement::{Candidate, Holder, crowding};
+use dfs_proto::ByteLen;
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+/// A small class spills over when only this part of it is free.
+const MARGIN_SHARE: u64 = 16;
+
+/// How many daemons and hosts take data, each up to `most`.
+fn width(candidates: &[Candidate], most: usize) -> (usize, usize) {
+    let open = || candidates.iter().filter(|one| one.is_open());
+    let hosts: BTreeSet<_> = open().map(|one| &one.domain.host).collect();
+    (open().count().min(most), hosts.len().min(most))
+}
+
+/// Whether `own` can put so many replicas on as many daemons and hosts as `all` can.
+pub fn spreads(own: &[Candidate], all: &[Candidate], replicas: usize) -> bool {
+    !own.is_empty() && width(own, replicas) == width(all, replicas)
+}
+
+/// Whether a chunk that begins on a daemon will hardly find its class full.
+pub fn has_margin(candidate: &Candidate, capacity: ByteLen) -> bool {
+    candidate.free.get() >= capacity.get().min(candidate.total.get() / MARGIN_SHARE)
+}
+
+/// The emptiest open daemon of each host, unless all are on one.
+pub fn one_on_each_host(mut own: Vec<Candidate>) -> Vec<Candidate> {
+    if width(&own, 2).1 < 2 {
+        return own;
+    }
+
+    let mut hosts = BTreeSet::new();
+    own.sort_by_key(|one| Reverse(one.free));
+    own.retain(|one| one.is_open() && hosts.insert(one.domain.host.clone()));
+    own
+}
+
+/// Whether `own` has a daemon for one more replica that shares its host with no more `others` than the best of
+/// `all` does.
+pub fn takes_replica(own: &[Candidate], all: &[Candidate], others: &[&Holder], least: ByteLen) -> bool {
+    let best = |candidates: &[Candidate]| {
+        let takes = |one: &&Candidate| {
+            one.is_open() && one.free >= least && others.iter().all(|other| other.node != one.node)
+        };
+        let neighbours = |one: &Candidate| crowding(&one.domain, others.iter().map(|other| &other.domain)).0;
+        candidates.iter().filter(takes).map(neighbours).min()
+    };
+    best(own).is_some() && best(own) == best(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::chunks::placement::Health;
+    use crate::chunks::placement::tests::{GIB, candidate};
+
+    /// A daemon's tens are its host.
+    fn daemons(nodes: &[u64]) -> Vec<Candidate> {
+        nodes.iter().map(|node| candidate(*node, &(node / 10).to_string(), GIB, Health::Up)).collect()
+    }
+
+    #[test]
+    fn a_class_must_reach_as_many_hosts_as_the_cluster() {
+        let all = daemons(&[10, 11, 20, 30, 40]);
+        assert!(spreads(&daemons(&[10, 20, 30]), &all, 3));
+        assert!(!spreads(&daemons(&[10, 11, 20]), &all, 3));
+        assert!(spreads(&daemons(&[10, 11, 20]), &all, 2));
+        assert!(spreads(&daemons(&[10, 11, 20]), &all[..3], 3), "the cluster has no more");
+        assert!(!spreads(&[], &[], 3));
+        assert_eq!(one_on_each_host(daemons(&[10, 11, 20])).len(), 2);
+    }
+
+    #[test]
+    fn a_repair_leaves_the_class_before_it_shares_a_host() {
+        let holder = |one: Candidate| Holder {
+            node: one.node,
+            domain: one.domain,
+            health: Health::Up,
+            draining: false,
+            in_maintenance: false,
+            reported: true,
+            fill: 0,
+        };
+        let holders: Vec<_> = daemons(&[10, 20]).into_iter().map(holder).collect();
+        let takes =
+            |own, all| takes_replica(&daemons(own), &daemons(all), &Vec::from_iter(&holders), ByteLen(1));
+
+        assert!(takes(&[10, 20, 30], &[10, 20, 30, 40]));
+        assert!(!takes(&[10, 20], &[10, 20, 40]));
+        assert!(!takes(&[10, 11, 20], &[10, 11, 20, 40]));
+        assert!(takes(&[10, 11, 20], &[10, 11, 20, 21]));
+    }
+}
