@@ -5,7 +5,7 @@ use crate::context::Context;
 use crate::error::About;
 use crate::output::table;
 use crate::{Result, arguments, json};
-use dfs_client::v1::{FsStats, OverviewRequest, Role, SpaceReport};
+use dfs_client::v1::{FsStats, OverviewRequest, Role, SpaceReport, StorageReport};
 use dfs_transport::tls::MutualTls;
 
 #[derive(clap::Args, Debug)]
@@ -20,7 +20,9 @@ pub async fn run(context: &Context, args: Args) -> Result {
             // First, because statfs then uses the new counts.
             let report = space_report(context).await?;
             let stats = remote.client.statfs().await.about("df")?;
-            let forms = storage::report(remote, dfs_client::InodeNo::ROOT).await.about("df")?.forms;
+            let StorageReport { forms, classes, .. } =
+                storage::report(remote, dfs_client::InodeNo::ROOT).await.about("df")?;
+            let classes: Vec<json::ClassSpace> = json::list(&classes);
             let free_trash = report.map_or(stats.trash_bytes, |report| report.free_trash_bytes);
             let (own, other) = split_used_space(&stats, free_trash);
             if context.output.json {
@@ -36,6 +38,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
                     dfs_bytes: own,
                     other_bytes: other,
                     forms: json::list(&forms),
+                    classes,
                     uses: report.as_ref().map(json::SpaceUse::list),
                 });
             }
@@ -78,9 +81,8 @@ pub async fn run(context: &Context, args: Args) -> Result {
             };
 
             let uses = report.map_or_else(String::new, |report| uses_table(&report, size));
-            context
-                .output
-                .text(&(table(&headings, &[row]) + &quota + &uses + &storage::forms_table(&forms, size)))
+            let tables = [quota, classes_table(&classes, size), uses, storage::forms_table(&forms, size)];
+            context.output.text(&(table(&headings, &[row]) + &tables.concat()))
         })
         .await
 }
@@ -92,6 +94,21 @@ async fn space_report(context: &Context) -> Result<Option<SpaceReport>> {
         return Ok(None);
     }
     Ok(context.overview(OverviewRequest { sessions: false, recount_space: true }).await?.space)
+}
+
+fn classes_table(classes: &[json::ClassSpace], size: impl Fn(u64) -> String) -> String {
+    if classes.is_empty() {
+        return String::new();
+    }
+
+    let row = |space: &json::ClassSpace| {
+        let used = space.total_bytes.saturating_sub(space.free_bytes);
+        let sizes = [space.total_bytes, used, space.free_bytes].map(&size);
+        [&[space.class.clone(), space.hosts.to_string()][..], &sizes, &[percent(used, space.free_bytes)]]
+            .concat()
+    };
+    let rows: Vec<_> = classes.iter().map(row).collect();
+    format!("\n{}", table(&["CLASS", ">HOSTS", ">SIZE", ">USED", ">FREE", ">USE%"], &rows))
 }
 
 fn uses_table(report: &SpaceReport, size: impl Fn(u64) -> String) -> String {

@@ -12,6 +12,7 @@ mod cat;
 mod cd;
 mod chmod;
 mod chown;
+mod class_options;
 mod client;
 mod cluster;
 mod cluster_setup;

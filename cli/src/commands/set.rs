@@ -1,7 +1,7 @@
-//! `dfs set`: sets the storage policy of files and directories: replicas, erasure code, tier, chunk size,
-//! versions and trash.
+//! `dfs set`: sets the storage policy of files and directories: replicas, class, erasure code, tier, chunk
+//! size, versions and trash.
 
-use super::storage;
+use super::{class_options, storage};
 use crate::context::Context;
 use crate::each::Each;
 use crate::error::{About, CliError, print_error};
@@ -18,12 +18,24 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
 /// At least one of these options must be given.
-const ACTIONS: [&str; 9] =
-    ["replicas", "min_replicas", "chunk_size", "versions", "trash", "audit_opens", "erasure", "tier", "wait"];
+const ACTIONS: [&str; 12] = [
+    "replicas",
+    "min_replicas",
+    "chunk_size",
+    "versions",
+    "trash",
+    "audit_opens",
+    "erasure",
+    "tier",
+    "class",
+    "cold_class",
+    "count_reads",
+    "wait",
+];
 
 #[derive(clap::Args, Debug)]
 #[command(group(clap::ArgGroup::new("action").required(true).multiple(true).args(ACTIONS)))]
-#[command(group(clap::ArgGroup::new("form").multiple(true).args(["erasure", "tier"])))]
+#[command(group(clap::ArgGroup::new("form").multiple(true).args(["erasure", "tier", "cold_class"])))]
 pub struct Args {
     /// The replication factor, or `default` for the cluster's. It also applies to existing data, in the
     /// background. A chunk that several files share gets the highest of their factors
@@ -33,6 +45,8 @@ pub struct Args {
     /// waits and then fails. `default`: the masters' setting
     #[arg(long, value_name = "N", value_parser = parse_replicas)]
     min_replicas: Option<u32>,
+    #[command(flatten)]
+    classes: class_options::Options,
     /// Store data as K data and M parity fragments, from 2+1 to 16+4, on as many chunk daemons; `off`: as
     /// replicas
     #[arg(long, value_name = "K+M")]
@@ -40,7 +54,7 @@ pub struct Args {
     /// Move data to a tier of `dfs tier ls`; `off`: bring it back
     #[arg(long, value_name = "NAME")]
     tier: Option<String>,
-    /// With --erasure or --tier: only once a file has not been modified for so long, such as 7d
+    /// With --cold-class, --erasure or --tier: only once a file has not been modified for so long, such as 7d
     #[arg(
         long,
         value_name = "TIME",
@@ -112,11 +126,14 @@ fn parse_trash(text: &str) -> Result<SetTrash, &'static str> {
 }
 
 pub async fn run(context: &Context, args: Args) -> Result {
+    args.classes.check(args.after)?;
+
     context
         .with_remote(async |remote| {
             let mut each = Each::new();
             let mut count = 0_u64;
             let policy = policy(remote, &args).await?;
+            let after_s = args.after.map_or(0, |seconds| seconds as u32);
             let mut awaited = Vec::new();
             for path in &args.paths {
                 let path = path.as_bytes();
@@ -127,7 +144,8 @@ pub async fn run(context: &Context, args: Args) -> Result {
                 let mut remaining = Remaining { batch: vec![(top, path.to_vec())], walk: Walk::default() };
                 while let Some((inode, path)) = remaining.next(&mut each).await? {
                     if inode.is_file() || inode.is_dir() {
-                        let change = SetAttr { ino: inode.attr().ino, ..policy };
+                        let classes = args.classes.applied_to(inode.attr(), after_s);
+                        let change = SetAttr { ino: inode.attr().ino, classes, ..policy };
                         let is_named = change.ino == attr.ino;
                         match change_inode(remote, change, &path, &args, is_named).await {
                             Ok(()) => count += 1,

@@ -59,7 +59,7 @@ async fn stat_path(context: &Context, remote: &Remote, path: &[u8], args: &Args)
     };
     let mut text = to_text(path, &attr, target.as_deref());
 
-    if attr.kind() == Kind::File || attr.erasure.is_some() || attr.tier.is_some() {
+    if attr.kind() == Kind::File || attr.erasure.is_some() || attr.tier.is_some() || attr.classes.is_some() {
         let report = storage::report(remote, InodeNo(attr.ino)).await.about(&shown)?;
         text.push_str(&storage_text(&attr, &report));
         value.storage = storage_json(&attr, &report);
@@ -114,6 +114,16 @@ fn storage_text(attr: &Attr, report: &StorageReport) -> String {
     };
 
     let mut text = String::new();
+    let classes = attr.classes.unwrap_or_default();
+    if let Some(class) = classes.hot().name() {
+        text += &format!("Policy: class {class}{}\n", if classes.is_strict { ", strict" } else { "" });
+    }
+    if let Some(class) = classes.cold().name() {
+        text += &format!("Policy: cold class {class}{}\n", after(classes.cold_after_s));
+    }
+    if classes.counts_reads {
+        text += "Policy: reads restart the delays\n";
+    }
     if let Some(code) = attr.erasure {
         text += &format!("Policy: erasure code {code}{}\n", after(code.after_s));
     }
@@ -133,8 +143,15 @@ fn storage_json(attr: &Attr, report: &StorageReport) -> json::FileStorage {
     let tier_name = attr.tier.and_then(|policy| report.tier_name(policy.tier));
     let tier = attr.tier.filter(|_| tier_name.is_some());
     let is_file = attr.kind() == Kind::File;
+    let hot = attr.classes.filter(|policy| policy.class != 0);
+    let cold = attr.classes.filter(|policy| policy.cold_class != 0);
 
     json::FileStorage {
+        class: hot.map(|policy| policy.hot().to_string()),
+        strict: hot.map(|policy| policy.is_strict),
+        cold_class: cold.map(|policy| policy.cold().to_string()),
+        cold_after_s: cold.map(|policy| policy.cold_after_s),
+        count_reads: attr.classes.map(|policy| policy.counts_reads),
         erasure: attr.erasure.map(|code| code.to_string()),
         erasure_after_s: attr.erasure.map(|code| code.after_s),
         tier: tier_name.map(str::to_owned),

@@ -9,6 +9,7 @@ use dfs_client::tree::Walk;
 use dfs_client::v1::tree_query::Topic;
 use dfs_client::v1::{Attr, FormUsage, Kind, StorageReport};
 use dfs_client::{ErrorCode, FsResult, InodeNo};
+use dfs_proto::storage::StorageClass;
 use futures::StreamExt;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -34,15 +35,22 @@ pub async fn report(remote: &Remote, ino: InodeNo) -> FsResult<StorageReport> {
     }
 }
 
-/// Empty if there are only replicas.
+/// Empty if there are only replicas without a class.
 pub fn forms_table(forms: &[FormUsage], size: impl Fn(u64) -> String) -> String {
-    if forms.iter().all(|usage| usage.form.is_none()) {
+    if forms.iter().all(|usage| usage.form.is_none() && usage.class == 0) {
         return String::new();
     }
     let rows: Vec<_> = forms
         .iter()
         .map(|usage| {
-            vec![usage.name(), size(usage.logical_bytes), size(usage.local_bytes), size(usage.tier_bytes)]
+            let class =
+                StorageClass(usage.class).name().map_or_else(String::new, |name| format!(" on {name}"));
+            vec![
+                usage.name() + &class,
+                size(usage.logical_bytes),
+                size(usage.local_bytes),
+                size(usage.tier_bytes),
+            ]
         })
         .collect();
     format!("\n{}", table(&["FORM", ">LOGICAL", ">ON DISKS", ">IN BUCKETS"], &rows))

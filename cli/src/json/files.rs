@@ -112,9 +112,24 @@ pub struct Stat {
     pub slices: Option<Vec<Slice>>,
 }
 
-/// The part of [`Stat`] about erasure codes and tiers.
+/// The part of [`Stat`] about classes, erasure codes and tiers.
 #[derive(Default, Serialize, JsonSchema)]
 pub struct FileStorage {
+    /// The storage class for new data, if one is set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub class: Option<String>,
+    /// With `class`: whether writes fail when it is full.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub strict: Option<bool>,
+    /// The class for cold data, if one is set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cold_class: Option<String>,
+    /// With `cold_class`: how long a file must be neither written nor read before it moves.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cold_after_s: Option<u32>,
+    /// Whether a read restarts `erasure_after_s` and `tier_after_s`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub count_reads: Option<bool>,
     /// The erasure code, such as `4+2`, if one is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub erasure: Option<String>,
@@ -208,6 +223,9 @@ pub struct Usage {
     /// That group's name on this machine, or else the number.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
+    /// The storage class whose data is counted, or `none`, if the figures are those of one class.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub class: Option<String>,
     /// How long removed files stay in the trash.
     pub trash_s: u64,
 }
@@ -235,6 +253,7 @@ impl Usage {
             user: None,
             gid: None,
             group: None,
+            class: None,
             trash_s: tree.trash_s,
         }
     }

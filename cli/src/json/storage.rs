@@ -4,6 +4,7 @@ use super::values::{Time, if_set, list};
 use crate::cluster_status;
 use dfs_client::v1;
 use dfs_proto::monitor::status::{tier_error, tier_state};
+use dfs_proto::storage::StorageClass;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -32,8 +33,30 @@ pub struct Space {
     pub chunks: u64,
     /// The file data by storage form.
     pub forms: Vec<Form>,
+    /// The space of each storage class.
+    pub classes: Vec<ClassSpace>,
     /// Every stored byte by its use. Null without the admin role, and until a new leader has counted.
     pub uses: Option<Vec<SpaceUse>>,
+}
+
+/// The space of a storage class, for files with the default replication factor.
+#[derive(Serialize, JsonSchema)]
+pub struct ClassSpace {
+    /// Its name.
+    pub class: String,
+    /// The hosts with working disks of it.
+    pub hosts: u32,
+    /// Its capacity.
+    pub total_bytes: u64,
+    /// Its free space; 0 if it is on too few hosts.
+    pub free_bytes: u64,
+}
+
+impl From<&v1::ClassSpace> for ClassSpace {
+    fn from(space: &v1::ClassSpace) -> Self {
+        let v1::ClassSpace { class, hosts, total_bytes, free_bytes } = *space;
+        Self { class: StorageClass(class).to_string(), hosts, total_bytes, free_bytes }
+    }
 }
 
 /// The bytes that are stored for one purpose.
@@ -67,6 +90,8 @@ impl SpaceUse {
 pub struct Form {
     /// The form's name, as in the table of `dfs df`.
     pub form: String,
+    /// The storage class of its disks, if it has one.
+    pub class: Option<String>,
     /// The file data.
     pub logical_bytes: u64,
     /// Its space on the chunk daemons, with all replicas or fragments.
@@ -81,6 +106,7 @@ impl From<&v1::FormUsage> for Form {
     fn from(usage: &v1::FormUsage) -> Self {
         Self {
             form: usage.name(),
+            class: StorageClass(usage.class).name(),
             logical_bytes: usage.logical_bytes,
             local_bytes: usage.local_bytes,
             tier_bytes: usage.tier_bytes,
