@@ -136,6 +136,7 @@ impl Store {
             replicas: class.replicas.unwrap_or(inherited.replicas),
             erasure: class.erasure.or(inherited.erasure),
             tier: tier.or(inherited.tier),
+            classes: class.classes.or(inherited.classes),
             ..Attr::default()
         };
         apply_policy(data.clone(), policy).await?;

@@ -2,9 +2,10 @@
 
 use crate::error::{Error, Result, refuse};
 use crate::spec::CapacityRange;
-use dfs_client::v1::{ErasurePolicy, Quota};
+use dfs_client::v1::{ClassPolicy, ErasurePolicy, Quota};
 use dfs_env::duration::{self, Unit};
 use dfs_proto::limits::REPLICAS_MAX;
+use dfs_proto::storage::StorageClass;
 use dfs_proto::tree::TRASH_SECONDS_MAX;
 use std::collections::{BTreeMap, HashMap};
 use tonic::Code;
@@ -20,6 +21,7 @@ pub struct Parameters {
     pub erasure: Option<ErasurePolicy>,
     pub tier: Option<String>,
     pub tier_after_s: u32,
+    pub classes: Option<ClassPolicy>,
     pub trash_s: Option<u64>,
 }
 
@@ -50,7 +52,21 @@ impl Parameters {
                     .ok_or_else(|| invalid("a time of up to ten years, such as 7d"))
             };
 
+            let class = || {
+                let class =
+                    value.parse::<StorageClass>().map_err(|_| invalid("the name of a class, such as ssd"));
+                class.map(|class| class.0)
+            };
+            let flag = || value.parse::<bool>().map_err(|_| invalid("true or false"));
+
             match key.as_str() {
+                "coldClass" if !all.contains_key("coldClassAfter") => {
+                    refuse!(InvalidArgument, "parameter coldClass needs coldClassAfter")
+                }
+                "class" => parsed.classes.get_or_insert_default().class = class()?,
+                "coldClass" => parsed.classes.get_or_insert_default().cold_class = class()?,
+                "strict" => parsed.classes.get_or_insert_default().is_strict = flag()?,
+                "countReads" => parsed.classes.get_or_insert_default().counts_reads = flag()?,
                 "replicas" => {
                     let count = value.parse().ok().filter(|count| (1..=REPLICAS_MAX).contains(count));
                     parsed.replicas =
@@ -60,9 +76,12 @@ impl Parameters {
                     parsed.erasure = Some(value.parse().map_err(|_| invalid("a code from 2+1 to 16+4"))?);
                 }
                 "tier" => parsed.tier = Some(value.clone()),
-                "erasureAfter" | "tierAfter" if !all.contains_key(key.trim_end_matches("After")) => {
+                "erasureAfter" | "tierAfter" | "coldClassAfter"
+                    if !all.contains_key(key.trim_end_matches("After")) =>
+                {
                     refuse!(InvalidArgument, "parameter {key} needs {}", key.trim_end_matches("After"))
                 }
+                "coldClassAfter" => parsed.classes.get_or_insert_default().cold_after_s = seconds()? as u32,
                 "erasureAfter" => erasure_after_s = seconds()? as u32,
                 "tierAfter" => parsed.tier_after_s = seconds()? as u32,
                 // YAML reads an unquoted `off` as false.
@@ -70,7 +89,8 @@ impl Parameters {
                 "trash" => parsed.trash_s = Some(seconds()?),
                 _ => refuse!(
                     InvalidArgument,
-                    "unknown parameter {key:?}: there are replicas, erasure, erasureAfter, tier, tierAfter and trash"
+                    "unknown parameter {key:?}: there are replicas, class, strict, coldClass, coldClassAfter, \
+                     countReads, erasure, erasureAfter, tier, tierAfter and trash"
                 ),
             }
         }

@@ -65,6 +65,7 @@ async function describe(entry, known) {
     Replicas: known.replicas || "default",
     "Durable copies": known.min_replicas || "default",
     "Erasure code": known.erasure ?? "off",
+    Class: known.class,
     Versions: known.versions || "off",
     Trash: trash,
   }).filter(([, value]) => value);

@@ -31,6 +31,8 @@ pub struct Properties {
     /// 0: the cluster's default.
     min_replicas: u32,
     erasure: Option<String>,
+    /// The storage class for new data.
+    class: Option<String>,
     versions: u32,
 }
 
@@ -49,6 +51,7 @@ pub async fn describe(user: User, Form(request): Form<PathRequest>) -> Reply<Pro
         replicas: attr.replicas,
         min_replicas: attr.min_replicas,
         erasure: attr.erasure.map(|code| code.to_string()),
+        class: attr.classes.and_then(|policy| policy.hot().name()),
         versions: attr.versions,
     }))
 }
