@@ -10,6 +10,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "disks",
         "maintenance",
         "raft",
+        "rates",
         "admin",
         "access",
         "tree",

@@ -10,6 +10,7 @@ use dfs_proto::v1::change_node_request::Change as NodeChange;
 use dfs_proto::v1::disks_client::DisksClient;
 use dfs_proto::v1::identities_client::IdentitiesClient;
 use dfs_proto::v1::jobs_client::JobsClient;
+use dfs_proto::v1::limits_client::LimitsClient;
 use dfs_proto::v1::maintenance_client::MaintenanceClient;
 use dfs_proto::v1::monitor_client::MonitorClient;
 use dfs_proto::v1::overview_client::OverviewClient;
@@ -47,6 +48,10 @@ fn maintenance(channel: Channel) -> MaintenanceClient<Channel> {
 
 fn disks(channel: Channel) -> DisksClient<Channel> {
     DisksClient::new(channel).max_decoding_message_size(LIST_REPLY_MAX)
+}
+
+fn limits(channel: Channel) -> LimitsClient<Channel> {
+    LimitsClient::new(channel)
 }
 
 fn backups(channel: Channel) -> BackupsClient<Channel> {
@@ -121,6 +126,8 @@ request!(SetMaintenanceRequest => v1::SetMaintenanceReply, maintenance.set,
 request!(CheckStopRequest => v1::CheckStopReply, maintenance.check_stop);
 request!(ListDisksRequest => v1::ListDisksReply, disks.list);
 request!(ChangeDiskRequest => v1::ChangeDiskReply, disks.change, signed |request| (request.purpose(), 0));
+request!(ListLimitsRequest => v1::LimitList, limits.list);
+request!(ChangeLimitRequest => v1::LimitList, limits.change, signed |request| (request.purpose(), 0));
 request!(EvictRequest => v1::EvictReply, admin.evict, signed |request| ("evict", request.session));
 request!(UpgradeRequest => v1::UpgradeReply, admin.upgrade, signed |_| ("upgrade cluster", 0));
 

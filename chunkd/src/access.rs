@@ -1,5 +1,6 @@
 //! Access control of a chunk daemon: its own keys, and the checks of peers and access tokens.
 
+use crate::traffic::Traffic;
 use crate::{Config, StartError};
 use dfs_env::Env;
 use dfs_proto::access::Authentication;
@@ -37,6 +38,7 @@ pub struct Access {
     pub cluster_key: Option<ClusterKey>,
     /// As the leader sent it last. Until then, a daemon without the cluster key can verify no token.
     policy: RwLock<Policy>,
+    pub traffic: Traffic,
 }
 
 fn read_key(env: &Env, config: &Config) -> Result<ClusterKey, StartError> {
@@ -79,10 +81,8 @@ impl Access {
         let cluster_id = cluster_id.ok_or_else(|| StartError::Usage("`credential` is missing".to_owned()))?;
         // The masters may have begun to authenticate before this daemon.
         let token_keys = cluster_key.iter().map(|key| scoped_token::token_key(key, &[])).collect();
-        Ok((
-            Self { cluster_id, cluster_key, policy: RwLock::new(Policy { token_keys, ..Policy::default() }) },
-            env,
-        ))
+        let policy = RwLock::new(Policy { token_keys, ..Policy::default() });
+        Ok((Self { cluster_id, cluster_key, policy, traffic: Traffic::default() }, env))
     }
 
     fn policy(&self) -> RwLockReadGuard<'_, Policy> {

@@ -468,6 +468,7 @@ impl ControlStream {
             wanted_seals: self.disks.take_wanted_seals(),
             tiers: self.copier.forms.tiers.take_reports(),
             load: Some(load),
+            traffic: self.access.traffic.take_report(),
             now_ms: self.env.clock.system_ms(),
         };
         v1::NodeFrame { heartbeat: Some(heartbeat), ..Default::default() }
@@ -507,6 +508,7 @@ impl ControlStream {
             answers_beats |= frame.heartbeat > 0;
 
             if frame.heartbeat > 0 {
+                self.access.traffic.set_throttles(&frame.throttles);
                 self.history.observe_level(frame.level);
                 self.history.store_in_background();
                 self.masters.record(&self.history.identity(), &frame.masters);

@@ -25,6 +25,7 @@ mod settings_file;
 mod stop_notice;
 pub mod store;
 mod succession;
+mod traffic;
 
 pub use config::Config;
 pub use data_dir::erase::erase;

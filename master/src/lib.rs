@@ -169,6 +169,7 @@ async fn begin(env: Env, config: Config) -> Result<Master, StartError> {
         .add_service(rpc::monitor_service(&supervisor))
         .add_service(rpc::servers::maintenance_service(&supervisor))
         .add_service(rpc::servers::disks::service(&supervisor))
+        .add_service(rpc::servers::limits::service(&supervisor))
         .add_service(rpc::jobs_service(&supervisor))
         .add_service(rpc::overview_service(&supervisor))
         .add_service(trends.service())

@@ -396,6 +396,9 @@ impl system::Op {
 
         let feature = |level, name| Some(Feature { level, name });
         let (cost, feature) = match self {
+            Self::ChangeAccess(op) if op.has_limits() => {
+                (Cost::Bounded, feature(FeatureLevel::V8, "a rate limit"))
+            }
             Self::ChangeAccess(op) if op.records_renewals() => (Cost::Bounded, Some(RENEWALS)),
             Self::ChangeSharing(op) if op.records_renewals_or_sign_outs() => (Cost::Bounded, Some(RENEWALS)),
             Self::ChangeAccess(_) => (Cost::Bounded, feature(FeatureLevel::V3, "access control")),

@@ -8,6 +8,7 @@
 use super::{Context, RequestValidator};
 use crate::store::append::NewRecord;
 use crate::store::durable::WriteProgress;
+use dfs_proto::access::placed_token;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::{APPEND_STREAM_REQUESTS, RECORD_MAX, REPLICAS_MAX};
 use dfs_proto::storage::StorageClass;
@@ -102,7 +103,7 @@ async fn begin_append(
     replies: &Replies,
 ) -> FsResult<()> {
     let chunk = ChunkId(request.chunk);
-    gate.check(request.version, chunk, &request.token)?;
+    let identity = gate.locate(request.version, chunk, &request.token)?.0.identity;
 
     context.store.serves_client();
     let forward = std::mem::take(&mut request.forward);
@@ -111,6 +112,10 @@ async fn begin_append(
         let text = format!("chunk {chunk}: {} bytes, {} replicas", request.payload.len(), forward.len());
         return Err(FsError::new(ErrorCode::ErrorInvalid, text));
     }
+
+    let replicas = placed_token::split(&request.token).1.map_or(1, placed_token::Placement::replicas);
+    let own_part = request.payload.len() / replicas.clamp(1, REPLICAS_MAX as usize);
+    context.count_traffic(gate.caller, identity, v1::Resource::Write, own_part as u64).await;
 
     let memory = if forward.is_empty() { &context.forwarded_memory } else { &context.append_memory };
     let permits = (

@@ -64,6 +64,18 @@ pub(crate) struct Context {
 }
 
 impl Context {
+    /// Counts the bytes of an identity's request. A throttled one waits here, on its own stream only.
+    async fn count_traffic(&self, caller: Caller, identity: u64, resource: v1::Resource, bytes: u64) {
+        if identity == 0 {
+            return;
+        }
+
+        let wait = self.access.traffic.count(identity, resource, bytes, || self.env.clock.boot());
+        if !wait.is_zero() && matches!(caller, Caller::Client(_)) {
+            tokio::time::sleep(wait).await;
+        }
+    }
+
     /// Waits until no append is in progress.
     pub(crate) async fn drained(&self) {
         for memory in [&self.append_memory, &self.forwarded_memory] {

@@ -4,6 +4,7 @@ use super::busy_time::BusyTime;
 use super::read_backpressure::ReplyPermit;
 use super::read_backpressure::{Answer, StreamBudget};
 use super::{Context, RequestValidator, beyond_token};
+use crate::access::Caller;
 use dfs_chunkfile::Piece;
 use dfs_proto::access::scoped_token::WHOLE;
 use dfs_proto::checksum::crc32c;
@@ -61,6 +62,10 @@ pub(super) async fn serve(
         else {
             return;
         };
+
+        if let Caller::Client(identity) = gate.caller {
+            context.count_traffic(gate.caller, identity, v1::Resource::Read, request.length.into()).await;
+        }
 
         // The semaphore is never closed; a closed one would mean that nothing more is served.
         let Ok(slot) = Arc::clone(&slots).acquire_owned().await else { return };

@@ -438,7 +438,7 @@ impl Needs {
                 hold::Op::GetLock(op) => Self::Opened(op.ino),
                 hold::Op::ReleaseLocks(op) => Self::Opened(op.ino),
                 hold::Op::TakeLease(op) => one(op.ino),
-                hold::Op::SealChunk(_) | hold::Op::CancelLock(_) => Self::Nothing,
+                hold::Op::SealChunk(_) | hold::Op::CancelLock(_) | hold::Op::TakeRate(_) => Self::Nothing,
                 hold::Op::TakeCredit(op) => Self::Opened(op.ino),
             },
             request::Op::Mutation(v1::Mutation { op: None })

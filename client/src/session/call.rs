@@ -12,10 +12,12 @@ use tokio::sync::{SemaphorePermit, oneshot};
 
 impl Session {
     pub(super) async fn call(&self, cred: &Cred, op: request::Op) -> Response {
+        self.await_operation(cred, &op).await;
         self.try_call(cred, op, SessionState::before).await.unwrap_or_else(Response::nothing)
     }
 
     pub(super) async fn call_with(&self, cred: &Cred, op: request::Op, more: v1::Compound) -> Response {
+        self.await_operation(cred, &op).await;
         let more = (more != v1::Compound::default()).then_some(more);
         let call = async { self.send(cred, op, more, SessionState::before).await?.answer().await };
         call.await.unwrap_or_else(Response::nothing)

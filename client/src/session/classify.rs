@@ -42,6 +42,7 @@ pub(super) fn locks_of(op: &request::Op) -> Option<u64> {
             | hold::Op::SealChunk(_)
             | hold::Op::CancelLock(_)
             | hold::Op::TakeCredit(_)
+            | hold::Op::TakeRate(_)
             | hold::Op::ReportOpen(_)
             | hold::Op::TakeLease(_),
         )

@@ -416,8 +416,18 @@ impl Session {
         pending_op: PendingOp,
         previous_rights: Option<v1::Rights>,
     ) -> Result<QueuePosition, WaitCause> {
+        let limits = self.rate_limits();
+        let is_counted = limits.is_limited() && change.is_limited();
+        if is_counted && limits.must_wait(cred.uid, v1::Resource::Ops) {
+            return Err(WaitCause::Operation);
+        }
+
         let submitted = self.shared.state().submit_async(cred, change, made, pending_op, previous_rights);
         let (place, surplus) = submitted?;
+        if is_counted {
+            limits.charge(cred.uid, v1::Resource::Ops, 1);
+        }
+
         self.shared.wake_soon();
         if let Some(recall) = surplus {
             self.shared.settle(Outcome { recalls: vec![recall], ..Outcome::default() });
@@ -562,6 +572,7 @@ impl Session {
         overdue: impl FnOnce(),
     ) -> Response {
         let op = request::Op::Mutation(v1::Mutation { op: Some(change) });
+        self.await_operation(cred, &op).await;
         let sent = match self.send(cred, op, None, SessionState::before).await {
             Ok(sent) => sent,
             Err(error) => return Response::nothing(error),

@@ -109,6 +109,7 @@ pub(super) async fn run(inner: Weak<ClientState>, mut events: mpsc::UnboundedRec
             match next {
                 SessionEvent::Leave(recall) => {
                     inner.handoffs.wanted(recall.ino, inner.session.leases().now());
+                    let _recalling = inner.session.rate_limits().recalling(recall.ino);
                     inner.handle_recall(recall).await;
                 }
                 SessionEvent::Undo(failed_op) => inner.undo(&failed_op).await,

@@ -3,7 +3,7 @@
 use super::{Client, ClientState};
 use dfs_env::Env;
 use dfs_proto::InodeNo;
-use dfs_proto::v1::Activity;
+use dfs_proto::v1::{Activity, Resource};
 use dfs_telemetry::{Counter, Scrape, Source};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -40,6 +40,17 @@ impl ClientState {
         Transfer { client: self, ino, uid, began: self.session.monitoring().begin() }
     }
 
+    /// A transfer of the kernel's write-back, which names no user. That of the file's writer has a limit.
+    pub(super) fn write_back_transfer(&self, ino: InodeNo) -> Transfer<'_> {
+        let writer = if self.session.rate_limits().is_limited() { self.session.writer_of(ino) } else { None };
+        self.transfer(ino, writer.map_or(0, |writer| writer.uid))
+    }
+
+    /// Charges a read to the rate limits.
+    pub(super) fn charge_read(&self, uid: u32, bytes: u64) {
+        self.session.rate_limits().charge_read(uid, bytes, || self.data.reader.peers().bandwidth.received());
+    }
+
     fn scrape_waits(&self, scrape: &mut Scrape) {
         let sums = self.session.monitoring().waits.sums();
         let (counts, times): (Vec<_>, Vec<_>) = sums
@@ -53,12 +64,23 @@ impl ClientState {
 }
 
 impl Transfer<'_> {
+    /// Whether a rate limit holds up a write.
+    pub(super) fn must_wait_to_write(&self) -> bool {
+        self.client.session.rate_limits().must_wait(self.uid, Resource::Write)
+    }
+
+    pub(super) fn await_rate(&self, resource: Resource) -> impl Future<Output = ()> {
+        self.client.session.await_rate(self.uid, resource)
+    }
+
     pub(super) fn read(&self, bytes: usize) {
+        self.client.charge_read(self.uid, bytes as u64);
         self.client.metrics.read_bytes.add(bytes as u64);
         self.report(bytes as u64, 0);
     }
 
     pub(super) fn wrote(&self, bytes: usize) {
+        self.client.session.rate_limits().charge(self.uid, Resource::Write, bytes as u64);
         self.client.metrics.written_bytes.add(bytes as u64);
         self.report(0, bytes as u64);
     }

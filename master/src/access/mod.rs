@@ -15,6 +15,7 @@ mod mount_rules;
 pub mod offline;
 mod own_keys;
 mod parent_indexer;
+mod rates;
 mod renewal_grace;
 pub(crate) mod revocation;
 mod token_rules;

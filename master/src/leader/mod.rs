@@ -14,6 +14,7 @@ pub(crate) mod job;
 mod job_status;
 pub(crate) mod keyring;
 pub(crate) mod membership;
+pub(crate) mod rates;
 pub(crate) mod refusals;
 pub(crate) mod signatures;
 pub(crate) mod state;

@@ -1,6 +1,7 @@
 //! The leader state: what all subsystems share from an election to the end of the term.
 
 use super::context::MasterContext;
+use super::rates::RateLimits;
 use super::signatures::UsedSignatures;
 use super::upgrade::{self, Upgrades};
 use super::{LeaderResult, store_failed};
@@ -34,6 +35,7 @@ pub struct LeaderState {
     /// The identity of the cluster history.
     pub history: String,
     pub upgrades: Upgrades,
+    pub rates: RateLimits,
     ended: watch::Sender<bool>,
 }
 
@@ -50,6 +52,7 @@ impl LeaderState {
             history: history::of_hash_key(&cluster.hash_key),
             hash_key: cluster.hash_key,
             upgrades: Upgrades::default(),
+            rates: RateLimits::default(),
             ended: watch::Sender::new(false),
         }
     }

@@ -65,12 +65,13 @@ impl Monitor {
     }
 
     /// Updates what the request path reads from memory.
-    fn refresh(&self) -> io::Result<()> {
+    pub fn refresh(&self) -> io::Result<()> {
         let kv = self.namespace.kv();
         let directives = Directives {
             report_activity: self.watchers.is_recent(self.namespace.now()),
             report_opens: self.master.settings.audit.enabled && read::state(&*kv)?.open_directories > 0,
             is_low_on_space: self.master.node.is_low_on_disk_space(),
+            limits: self.namespace.leader.rates.refresh(&*kv)?,
             slow_nodes: self
                 .namespace
                 .chunks

@@ -22,6 +22,7 @@ pub(crate) mod orphans;
 pub(crate) mod queries;
 mod query_slice;
 pub(crate) mod quotas;
+pub(crate) mod rates;
 pub(crate) mod recall_guard;
 pub(crate) mod reply;
 pub(crate) mod sessions;

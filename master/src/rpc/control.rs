@@ -174,6 +174,7 @@ async fn admit(
         orders,
         ended,
         tiers_version: 0,
+        throttles: Vec::new(),
     };
     Ok((Ok(frame), Stage::Attached(Box::new(link))))
 }
@@ -241,6 +242,8 @@ struct NodeLink {
     reports: ReportQueue,
     /// The version of the tiers' row that it has been sent.
     tiers_version: u64,
+    /// For the answer to the last heartbeat.
+    throttles: Vec<v1::IdentityThrottle>,
 }
 
 impl Drop for NodeLink {
@@ -309,6 +312,7 @@ impl NodeLink {
                             masters,
                             level,
                             tokens,
+                            throttles: std::mem::take(&mut self.throttles),
                             ..OrderFrame::default()
                         }));
                     }
@@ -343,6 +347,8 @@ impl NodeLink {
             self.manager.nodes.set_rejects_tokens(self.node, clock.is_past_new_tokens(heartbeat.now_ms));
             self.manager.tiers.readability().record_reports(self.node, &heartbeat.tiers, self.manager.now());
             disks::seal_wanted(&self.manager, self.node, &heartbeat.wanted_seals);
+            self.throttles =
+                self.manager.leader.rates.count_traffic(self.node, &heartbeat.traffic, self.manager.now());
         }
 
         let seq = frame.heartbeat.as_ref().map(|heartbeat| heartbeat.seq);

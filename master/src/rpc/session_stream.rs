@@ -24,7 +24,7 @@ use crate::namespace::mutations::change::Names;
 use crate::namespace::queries::{Confirmation, Read, ReadOp, compound};
 use crate::namespace::reply::{self, Answered, Done, Running};
 use crate::namespace::state::Answers;
-use crate::namespace::{mutations, queries, quotas};
+use crate::namespace::{mutations, queries, quotas, rates};
 use dfs_proto::InodeNo;
 use dfs_proto::limits::{FRAME_BYTES_MAX, FRAME_REQUESTS_MAX, SESSION_WINDOW};
 use dfs_proto::v1::{
@@ -35,10 +35,11 @@ use dfs_telemetry::Counter;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use prost::Message;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use tokio::sync::{Notify, watch};
 use tokio::task::coop::unconstrained;
+use tokio::time::{Instant, sleep_until};
 use tonic::{Status, Streaming};
 
 /// The lease recalls that this master has sent.
@@ -56,6 +57,8 @@ pub struct Connection {
     /// Requests whose responses have not been sent yet.
     unanswered: usize,
     replies: VecDeque<Answered>,
+    /// By sequence number: the responses that enforce a limit on operations, and when each is due.
+    delays: BTreeMap<u64, Instant>,
     /// Signals pending recalls or callbacks.
     wake: Arc<Notify>,
     keep_alive: u64,
@@ -93,6 +96,7 @@ impl Connection {
             running: FuturesUnordered::new(),
             unanswered: 0,
             replies: VecDeque::new(),
+            delays: BTreeMap::new(),
             wake,
             keep_alive: 0,
             lowest_unanswered: 0,
@@ -107,7 +111,9 @@ impl Connection {
 
     /// The directives for the welcome. Later frames have their changes.
     pub fn directives(&mut self) -> Directives {
-        self.directives.borrow_and_update().clone()
+        let mut directives = self.directives.borrow_and_update().clone();
+        rates::keep_own(&self.link.rule, &mut directives.limits);
+        directives
     }
 
     /// The next frame to send; None ends the stream.
@@ -247,6 +253,10 @@ impl Connection {
                 .observer
                 .begin(&mut request, &cred)
                 .ok_or_else(|| Status::invalid_argument("two requests have one sequence number"))?;
+            if let Some(delay) = request.op.as_ref().and_then(|op| rates::count(&link, op)) {
+                self.delays.insert(seq, Instant::now() + delay);
+            }
+
             let admit = |op| {
                 confinement
                     .admit(op, request.behind.as_ref())
@@ -297,6 +307,7 @@ impl Connection {
                     Some(hold::Op::TakeCredit(take)) => {
                         self.running.push(quotas::take_credit(link, seq, take).boxed());
                     }
+                    Some(hold::Op::TakeRate(take)) => self.respond(rates::take(&link, seq, take)),
                     Some(hold::Op::TakeLease(take)) => {
                         let taken = lease_requests::take_lease(link, seq, cred, take, compound, confirmation);
                         self.running.push(span.instrument(taken).boxed());
@@ -350,6 +361,9 @@ impl Connection {
 
     /// Queues a response, after its audit record if it needs one.
     fn respond(&mut self, mut answered: Answered) {
+        if let Some(due) = self.delays.remove(&answered.reply.seq) {
+            return self.running.push(sleep_until(due).map(|()| Ok(Done::Reply(answered))).boxed());
+        }
         crate::namespace::acls::attach(&*self.link.namespace.kv(), &mut answered);
 
         let Some(record) = self.observer.end(&answered.reply) else {

@@ -73,7 +73,7 @@ impl hold::Op {
             | Self::ReleaseLocks(v1::ReleaseLocks { ino, .. })
             | Self::TakeCredit(v1::TakeCredit { ino, .. })
             | Self::TakeLease(v1::TakeLease { ino, .. }) => Some(ino),
-            Self::SealChunk(_) | Self::CancelLock(_) => None,
+            Self::SealChunk(_) | Self::CancelLock(_) | Self::TakeRate(_) => None,
         }
     }
 }
@@ -101,6 +101,7 @@ impl answer::Body {
             | Self::Failure(_)
             | Self::Tree(_)
             | Self::Credit(_)
+            | Self::WaitUs(_)
             | Self::Quotas(_)
             | Self::Inos(_) => Vec::new(),
         }

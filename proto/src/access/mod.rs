@@ -5,6 +5,7 @@ mod inode_numbers;
 pub mod join_token;
 pub mod placed_token;
 mod range_lease;
+pub mod rates;
 pub mod scoped_token;
 mod sign_outs;
 
@@ -87,6 +88,11 @@ impl ChangeAccess {
     #[must_use]
     pub fn records_renewals(&self) -> bool {
         self.identities.iter().any(|row| row.renewed_ms != 0 || row.has_copies)
+    }
+
+    #[must_use]
+    pub fn has_limits(&self) -> bool {
+        self.access.as_ref().is_some_and(|row| !row.limits.is_empty())
     }
 }
 

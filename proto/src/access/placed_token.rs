@@ -14,6 +14,11 @@ pub struct Placement<'t>(&'t [[u8; ID_BYTES]]);
 
 impl Placement<'_> {
     #[must_use]
+    pub const fn replicas(self) -> usize {
+        self.0.len()
+    }
+
+    #[must_use]
     pub fn contains(self, node: u64) -> bool {
         self.0.contains(&node.to_le_bytes())
     }

@@ -98,6 +98,7 @@ impl hold::Op {
             Self::CancelLock(_) => "cancel_lock",
             Self::TakeLease(_) => "take_lease",
             Self::TakeCredit(_) => "take_credit",
+            Self::TakeRate(_) => "take_rate",
         }
     }
 }

@@ -61,6 +61,8 @@ const RPCS: &[(&str, &str)] = &[
     ("Sharing/ListKeys", "aM"),
     ("Disks/List", "aM"),
     ("Disks/Change", "aM"),
+    ("Limits/List", "aM"),
+    ("Limits/Change", "aM"),
     ("Maintenance/Set", "aM"),
     ("Maintenance/CheckStop", "aM"),
     ("Monitor/Top", "aM"),

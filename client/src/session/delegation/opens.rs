@@ -59,6 +59,7 @@ impl Opens {
                     | hold::Op::Close(_)
                     | hold::Op::SealChunk(_)
                     | hold::Op::TakeCredit(_)
+                    | hold::Op::TakeRate(_)
                     | hold::Op::ReportOpen(_)
                     | hold::Op::ReleaseLocks(_)
                     | hold::Op::CancelLock(_)

@@ -1,5 +1,6 @@
 //! The leader's directives, and the reports that they ask for.
 
+pub mod rates;
 pub mod waits;
 
 use super::Session;
@@ -7,6 +8,7 @@ use dfs_proto::monitor::REPORTED_FILES_MAX;
 use dfs_proto::v1::{self, Activity, Cred, Directives, FileActivity, WaitCause, hold};
 use dfs_proto::{InodeNo, limits};
 use parking_lot::Mutex;
+use rates::RateLimits;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::time::Instant;
@@ -20,6 +22,7 @@ pub struct Monitoring {
     slow_nodes: Mutex<Vec<u64>>,
     /// By inode and uid, since the last report.
     activity: Mutex<BTreeMap<(u64, u32), Activity>>,
+    rates: RateLimits,
     pub waits: WaitCounts,
     /// Those since the last report.
     pub unreported_waits: WaitCounts,
@@ -31,6 +34,7 @@ impl Monitoring {
         self.reports_opens.store(directives.report_opens, Ordering::Relaxed);
         self.is_low_on_space.store(directives.is_low_on_space, Ordering::Relaxed);
         *self.slow_nodes.lock() = directives.slow_nodes;
+        self.rates.follow(directives.limits);
     }
 
     pub fn is_slow(&self, node: u64) -> bool {

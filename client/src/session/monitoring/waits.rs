@@ -66,6 +66,7 @@ pub(in crate::session) fn cause_of(op: &request::Op) -> Option<WaitCause> {
             hold::Op::Close(_)
             | hold::Op::SealChunk(_)
             | hold::Op::CancelLock(_)
+            | hold::Op::TakeRate(_)
             | hold::Op::ReportOpen(_) => None,
         },
         request::Op::Mutation(change) => match change.op.as_ref()? {

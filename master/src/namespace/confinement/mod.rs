@@ -211,6 +211,7 @@ impl<'c> Confinement<'c> {
                 | hold::Op::ReleaseLocks(_)
                 | hold::Op::CancelLock(_)
                 | hold::Op::SealChunk(_) => false,
+                hold::Op::TakeRate(_) => false,
             },
             _ => false,
         };

@@ -50,6 +50,7 @@ pub(super) fn hold_now(link: &SessionLink, hold: &hold::Op) -> Answer {
         | hold::Op::Lock(_)
         | hold::Op::GetLock(_)
         | hold::Op::TakeLease(_)
+        | hold::Op::TakeRate(_)
         | hold::Op::TakeCredit(_) => failed(ErrorCode::ErrorInvalid),
     }
 }

@@ -1,6 +1,7 @@
 //! The Maintenance service: planned stops of masters and chunk daemons.
 
 pub mod disks;
+pub mod limits;
 pub(super) mod report;
 
 use super::admin::AdminService;

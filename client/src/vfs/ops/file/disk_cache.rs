@@ -5,7 +5,7 @@ use crate::data::read::disk::warm::WarmError;
 use crate::mount_ioctl::{CacheAction, CacheReply, CacheRequest};
 use crate::session::Session;
 use crate::vfs::{Client, OpenFile};
-use dfs_proto::v1::ErrorCode;
+use dfs_proto::v1::{ErrorCode, Resource};
 use dfs_proto::{FsError, FsResult};
 use std::sync::{Arc, Weak};
 
@@ -54,6 +54,12 @@ impl Client {
         file: Option<&OpenFile>,
         request: CacheRequest,
     ) -> FsResult<CacheReply> {
+        if let Some(file) = file {
+            // Its fetches are charged as those of readahead are.
+            self.inner.charge_read(file.uid, 0);
+            self.inner.session.await_rate(file.uid, Resource::Read).await;
+        }
+
         let mut retries = 0;
         loop {
             match (self.warm_step(file, request).await, file) {

@@ -5,7 +5,7 @@ use crate::data::read::ANY_VERSION;
 use crate::leases::{LeasePin, LeaseTerm};
 use crate::vfs::{Client, OpenFile};
 use bytes::Bytes;
-use dfs_proto::v1::ErrorCode;
+use dfs_proto::v1::{ErrorCode, Resource};
 use dfs_proto::{FsResult, InodeNo};
 use std::pin::pin;
 use std::sync::atomic::Ordering;
@@ -40,6 +40,7 @@ impl Client {
         let mut conflicts = 0;
         let mut may_queue = file.ino.is_live();
         file.state.was_read.store(true, Ordering::Relaxed);
+        transfer.await_rate(Resource::Read).await;
 
         loop {
             inner.settle_lost(file.ino).await?;

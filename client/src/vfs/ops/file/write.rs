@@ -4,7 +4,7 @@ use crate::data::{DataResult, Under};
 use crate::vfs::ops::attr::check_end;
 use crate::vfs::{Client, ClientState, OpenFile, Privileges};
 use dfs_proto::posix::attr::{FLAG_APPEND, FLAG_IMMUTABLE};
-use dfs_proto::v1::{Cred, ErrorCode};
+use dfs_proto::v1::{Cred, ErrorCode, Resource};
 use dfs_proto::{FsError, FsResult, InodeNo};
 use std::pin::pin;
 use std::sync::Arc;
@@ -20,8 +20,10 @@ impl Client {
         privileges: &Privileges,
     ) -> Option<FsResult<()>> {
         let inner = &self.inner;
+        let transfer = inner.transfer(file.ino, file.uid);
         let waits = file.flags.append || file.flags.sync || inner.was_protected(file.ino);
         if waits
+            || transfer.must_wait_to_write()
             || inner.awaits_version(&file.state)
             || !inner.fits_quota(&file.state, offset, data.len())
             || inner.loses_privileges(file, privileges)
@@ -35,7 +37,6 @@ impl Client {
 
         inner.mark_written(file, privileges, false);
         let leases = inner.session.leases();
-        let transfer = inner.transfer(file.ino, file.uid);
         let written = leases
             .writing_at(file.ino, offset, data.len(), || inner.data.try_write(file.ino, offset, data))??;
         inner.follow_pattern(file, offset..offset + data.len() as u64);
@@ -66,6 +67,7 @@ impl Client {
         privileges: &Privileges,
     ) -> DataResult<()> {
         let transfer = self.inner.transfer(file.ino, file.uid);
+        transfer.await_rate(Resource::Write).await;
         let write = pin!(self.inner.write_at(file, offset, data, privileges));
         file.fence().cancel_change(write).await.map(|()| transfer.wrote(data.len()))
     }
@@ -80,9 +82,13 @@ impl Client {
             return None;
         }
 
+        let transfer = self.inner.write_back_transfer(ino);
+        if transfer.must_wait_to_write() && !self.inner.session.rate_limits().is_recalling(ino) {
+            return None;
+        }
+
         self.inner.mark_modified(ino);
         let leases = self.inner.session.leases();
-        let transfer = self.inner.transfer(ino, 0);
         let index = self.inner.pages_without_checksum(ino, offset, data);
         let stored = index.as_deref().unwrap_or(data);
 
@@ -105,9 +111,13 @@ impl Client {
             let _timed_out = self.inner.await_version(&file).await;
         }
 
+        let transfer = self.inner.write_back_transfer(ino);
+        if !self.inner.session.rate_limits().is_recalling(ino) {
+            transfer.await_rate(Resource::Write).await;
+        }
+
         let leases = self.inner.session.leases();
         self.inner.mark_modified(ino);
-        let transfer = self.inner.transfer(ino, 0);
         let index = self.inner.pages_without_checksum(ino, offset, data);
         let stored = index.as_deref().unwrap_or(data);
 
@@ -131,6 +141,7 @@ impl Client {
 
     async fn append_at_end(&self, file: &OpenFile, data: &[u8], privileges: &Privileges) -> FsResult<u64> {
         let transfer = self.inner.transfer(file.ino, file.uid);
+        transfer.await_rate(Resource::Write).await;
         let _one_at_a_time = file.state.append.lock().await;
         let inner = &self.inner;
         let ino = file.ino;
