@@ -28,6 +28,7 @@ mod get;
 mod health;
 mod jobs;
 mod keys;
+mod limit;
 mod ln;
 mod logs;
 mod ls;
@@ -181,6 +182,9 @@ enum Command {
     /// Show, add, drain and remove the disks of chunk daemons
     #[command(subcommand)]
     Disk(disk::Command),
+    /// Cap the bandwidth or the operations of an identity or a user
+    #[command(subcommand)]
+    Limit(limit::Command),
     /// Show, add and remove masters
     #[command(subcommand)]
     Master(master::Command),
@@ -291,6 +295,7 @@ pub async fn run(cli: Cli) -> Result {
         Command::Alerts(args) => alerts::run(&context, args).await,
         Command::Jobs(args) => jobs::run(&context, args).await,
         Command::Node(command) => node::run(&context, command).await,
+        Command::Limit(command) => limit::run(&context, command).await,
         Command::Disk(command) => disk::run(&context, command).await,
         Command::Master(command) => master::run(&context, command).await,
         Command::Backup(command) => backup::run(&context, command).await,

@@ -12,8 +12,12 @@ fn id_of(text: &str, by_name: Option<u32>, kind: &'static str) -> Result<u32, Un
 }
 
 pub fn parse_user(text: &str) -> Result<Account, Unknown> {
+    parse_uid(text).map(Account::User)
+}
+
+pub fn parse_uid(text: &str) -> Result<u32, Unknown> {
     let by_name = User::from_name(text).ok().flatten().map(|user| user.uid.as_raw());
-    id_of(text, by_name, "user").map(Account::User)
+    id_of(text, by_name, "user")
 }
 
 pub fn parse_group(text: &str) -> Result<Account, Unknown> {

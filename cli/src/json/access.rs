@@ -1,7 +1,7 @@
 //! JSON of identities, credentials and join tokens.
 
 use super::values::{Name, Time};
-use dfs_client::v1::Cred;
+use dfs_client::v1::{self, Cred};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -118,4 +118,35 @@ pub struct JoinToken {
     pub uses: u32,
     /// When it ends.
     pub expires: Time,
+}
+
+/// The rate limits of an identity or a user, over all its clients.
+#[derive(Serialize, JsonSchema)]
+pub struct Limit {
+    /// The identity, if they are those of one.
+    pub identity: Option<String>,
+    /// The user, if they are those of one.
+    pub uid: Option<u32>,
+    /// That user's name on this machine, or else the number.
+    pub user: Option<String>,
+    /// The limit on reads, if any.
+    pub read_bytes_per_s: Option<u64>,
+    /// The limit on writes, if any.
+    pub write_bytes_per_s: Option<u64>,
+    /// The limit on operations, if any.
+    pub ops_per_s: Option<u64>,
+}
+
+impl From<&v1::RateLimit> for Limit {
+    fn from(limit: &v1::RateLimit) -> Self {
+        let rates = limit.rates.unwrap_or_default();
+        Self {
+            identity: limit.uid.is_none().then(|| limit.identity.clone()),
+            uid: limit.uid,
+            user: limit.uid.map(crate::format::accounts::user_name),
+            read_bytes_per_s: rates.of(v1::Resource::Read),
+            write_bytes_per_s: rates.of(v1::Resource::Write),
+            ops_per_s: rates.of(v1::Resource::Ops),
+        }
+    }
 }

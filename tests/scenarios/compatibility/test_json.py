@@ -30,6 +30,8 @@ MIRROR_COMMANDS = {f"mirror {name}" for name in ("promote", "run", "status", "ve
 CHECKED_ELSEWHERE = {*MIRROR_COMMANDS, "cache warm"}
 # These need several disks, so machines/disk_commands checks them.
 CHECKED_ELSEWHERE |= {f"disk {name}" for name in ("add", "drain", "ls", "remove", "set", "undrain")}
+# machines/limits checks these.
+CHECKED_ELSEWHERE |= {f"limit {name}" for name in ("ls", "rm", "set")}
 # No tour gives these a value. A tree has no targets, and the errors need a long outage of a bucket.
 WITHOUT_VALUE = {"Tree.target", "Tier.error", "Conversion.error"}
 # These belong to commands, flags and states that have scenarios of their own.
