@@ -6,7 +6,9 @@
 //! record n does not delay record n + 1.
 
 use super::{Context, RequestValidator};
+use crate::access::Caller;
 use crate::store::append::NewRecord;
+use crate::store::dirs::shares::{self, Turn};
 use crate::store::durable::WriteProgress;
 use dfs_proto::access::placed_token;
 use dfs_proto::error::ErrorCode;
@@ -116,6 +118,7 @@ async fn begin_append(
     let replicas = placed_token::split(&request.token).1.map_or(1, placed_token::Placement::replicas);
     let own_part = request.payload.len() / replicas.clamp(1, REPLICAS_MAX as usize);
     context.count_traffic(gate.caller, identity, v1::Resource::Write, own_part as u64).await;
+    let turn = context.append_turn(gate.caller, identity, &request).await;
 
     let memory = if forward.is_empty() { &context.forwarded_memory } else { &context.append_memory };
     let permits = (
@@ -143,7 +146,7 @@ async fn begin_append(
 
     dfs_env::spawn_eager(async move {
         let mut all = FuturesUnordered::new();
-        let local = context.append_here(chunk, here).inspect(|_| drop(disk));
+        let local = context.append_here(chunk, here).inspect(|_| drop((disk, turn)));
         let remote = answers.into_iter().map(async |(address, answer, _phase)| {
             let given_up = |_| {
                 Err(FsError::new(ErrorCode::ErrorUnavailable, format!("{address}: forwarding was abandoned")))
@@ -234,6 +237,17 @@ async fn await_replicas(all: &mut FuturesUnordered<impl Future<Output = ReplicaR
 }
 
 impl Context {
+    /// A forwarded append never waits, because its stream carries those of all identities.
+    async fn append_turn(&self, caller: Caller, identity: u64, request: &v1::AppendRequest) -> Option<Turn> {
+        let chunk = ChunkId(request.chunk);
+        let bytes = request.payload.len() as u64;
+        let held = if request.sync { self.store.held(chunk) } else { None };
+        let unsynced = held.map_or(0, |held| held.length - held.synced);
+
+        let share = shares::Request { identity, bytes, awaited_bytes: bytes + unsynced };
+        self.store.turn(chunk, share, matches!(caller, Caller::Client(_))).await
+    }
+
     fn refusal(&self, id: u64, chunk: u64, failed_node: u64, error: FsError) -> v1::AppendReply {
         let failed_address = self.address.clone();
         v1::AppendReply {

@@ -5,6 +5,7 @@ use super::read_backpressure::ReplyPermit;
 use super::read_backpressure::{Answer, StreamBudget};
 use super::{Context, RequestValidator, beyond_token};
 use crate::access::Caller;
+use crate::store::dirs::shares;
 use dfs_chunkfile::Piece;
 use dfs_proto::access::scoped_token::WHOLE;
 use dfs_proto::checksum::crc32c;
@@ -144,6 +145,11 @@ impl Context {
 
         self.store.serves_client();
         let _disk = trace::phase("disk");
+        let bytes = request.length.into();
+        let file = locator.as_ref().map_or(chunk, |locator| file_at(locator, request.offset));
+        let share = shares::Request { identity: grant.identity, bytes, awaited_bytes: bytes };
+        let _turn = self.store.turn(file, share, true).await;
+
         let piece = match locator {
             // Boxed, so that it does not enlarge the task of every read.
             Some(locator) => {
@@ -161,6 +167,14 @@ impl Context {
         let reply = if kept == WHOLE { reply } else { trimmed(&reply, &kept) };
         Ok(v1::ReadReply { files, ..reply.encoded(request.encoding()) })
     }
+}
+
+/// The replica or fragment that has an offset of a chunk.
+fn file_at(locator: &v1::Locator, offset: u64) -> ChunkId {
+    let form = locator.form();
+    let chunk = ChunkId(locator.chunk);
+    let index = (offset / form.fragment_len(locator.length)).min(form.data.into());
+    if form.is_coded() { chunk.fragment(index as usize) } else { chunk }
 }
 
 /// Cuts a reply down to a range. Its first and last unit may hold other files' bytes too.

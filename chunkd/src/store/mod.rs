@@ -26,7 +26,7 @@ use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::SERVED_LATELY_MS;
 use dfs_proto::storage::StorageClass;
 use dfs_proto::{ByteLen, ChunkId, Epoch, FsError, FsResult, v1};
-use dirs::{DataDir, Dirs, chunk_of};
+use dirs::{DataDir, Dirs, chunk_of, shares};
 use disk_watchdog::DiskWatchdog;
 use durable::WriteProgress;
 use parking_lot::Mutex;
@@ -321,6 +321,20 @@ impl Store {
         let (done, answer) = oneshot::channel();
         self.0.submit(id, Job::Append { record, sync, done });
         async move { answer.await.unwrap_or_else(|_| Err(unanswered(id))) }
+    }
+
+    /// Begins an identity's request on a chunk's disk. `may_wait`: it has a stream of that identity alone. None:
+    /// there is no identity, or no file yet.
+    pub async fn turn(&self, id: ChunkId, request: shares::Request, may_wait: bool) -> Option<shares::Turn> {
+        if request.identity == 0 {
+            return None;
+        }
+
+        let dir = self.dir_of(id)?;
+        if !may_wait {
+            return Some(dir.shares.begin(request));
+        }
+        Some(dir.shares.await_turn(request, || dir.stalled_for() >= self.patience()).await)
     }
 
     /// Whether a chunk's disk works, but slowly.

@@ -3,6 +3,7 @@
 mod membership;
 pub mod moves;
 mod placement;
+pub mod shares;
 
 use super::disk_watchdog::{DiskWatchdog, HUNG};
 use super::durable;
@@ -14,6 +15,7 @@ use dfs_proto::storage::StorageClass;
 use dfs_proto::{ChunkId, FsError, FsResult, v1};
 use dfs_telemetry::Counter;
 use parking_lot::Mutex;
+use shares::Shares;
 use std::any::Any;
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -81,6 +83,7 @@ pub struct DataDir {
     /// Apart, as reads may be answered from memory while nothing can be written.
     pub reads: DiskWatchdog,
     pub changes: DiskWatchdog,
+    pub shares: Arc<Shares>,
     /// Bounds the fdatasyncs that run at once.
     pub syncs: Arc<Semaphore>,
     /// Held while the file system is queried for free space.
@@ -142,6 +145,7 @@ impl DataDir {
             errors: Counter::default(),
             reads: DiskWatchdog::default(),
             changes: DiskWatchdog::default(),
+            shares: Arc::default(),
             syncs: Arc::new(Semaphore::new(SYNCS_AT_ONCE)),
             space_query: Arc::new(Semaphore::new(1)),
             lock: Mutex::default(),
