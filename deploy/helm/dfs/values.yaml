@@ -57,7 +57,7 @@ storageClass:
   name: dfs
   default: false
   reclaimPolicy: Delete
-  # replicas, erasure, erasureAfter, tier, tierAfter and trash.
+  # replicas, class, strict, coldClass, coldClassAfter, countReads, erasure, erasureAfter, tier, tierAfter and trash.
   parameters: {}
   mountOptions: []
 
