@@ -21,6 +21,7 @@ mod cp;
 mod df;
 mod disk;
 mod doctor;
+mod drain_wait;
 mod du;
 mod fsck;
 mod gc;

@@ -2,18 +2,16 @@
 
 mod add;
 
+use super::drain_wait::{DrainWait, Unfinished};
 use super::node::names;
 use crate::admin::KeyFile;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::output::table;
-use crate::{Result, arguments, format, json};
+use crate::{Result, format, json};
 use dfs_client::v1::{ChangeDiskRequest, DirState, Disk, DiskChange, ListDisksRequest};
 use dfs_proto::storage::StorageClass;
 use std::path::Path;
-use std::time::{Duration, Instant};
-
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(clap::Subcommand, Debug)]
 pub enum Command {
@@ -33,15 +31,8 @@ pub enum Command {
     Drain {
         #[command(flatten)]
         disk: Name,
-        /// Wait until it is empty, at most this long (default: 7d)
-        #[arg(
-            long,
-            value_name = "SECONDS",
-            num_args = 0..=1,
-            default_missing_value = "7d",
-            value_parser = arguments::seconds::<0, 604_800>
-        )]
-        wait: Option<u64>,
+        #[command(flatten)]
+        wait: DrainWait,
     },
     /// Use a draining or drained disk again
     Undrain {
@@ -73,20 +64,20 @@ pub async fn run(context: &Context, command: Command) -> Result {
         Command::Add(args) => return add::run(context, args).await,
         Command::Set { disk, class } => return set_class(context, &disk, class).await,
         Command::Drain { disk, wait } => (disk, DiskChange::Drain, false, wait),
-        Command::Undrain { disk } => (disk, DiskChange::Undrain, false, None),
-        Command::Remove { disk, force } => (disk, DiskChange::Remove, force, None),
+        Command::Undrain { disk } => (disk, DiskChange::Undrain, false, DrainWait::default()),
+        Command::Remove { disk, force } => (disk, DiskChange::Remove, force, DrainWait::default()),
     };
 
     let (node, path) = find(context, &name.name).await?;
     let request =
         ChangeDiskRequest { node, path: path.clone(), change: change.into(), force, ..Default::default() };
     context.signing_admin(&name.key)?.call(request).await?;
-    if let Some(seconds) = wait {
-        wait_until_drained(context, node, &path, Duration::from_secs(seconds)).await?;
-    }
+    let is_empty = wait
+        .until_empty(context, async || list(context).await, |disks| unfinished(disks, node, &path))
+        .await?;
 
     let state = match change {
-        DiskChange::Drain if wait.is_some() => "drained",
+        DiskChange::Drain if is_empty => "drained",
         DiskChange::Drain => "draining",
         DiskChange::Remove => "removed",
         DiskChange::Undrain | DiskChange::SetClass | DiskChange::None => "in use",
@@ -143,41 +134,22 @@ async fn find(context: &Context, name: &str) -> Result<(u64, String)> {
     }
 }
 
-async fn wait_until_drained(context: &Context, node: u64, path: &str, wait: Duration) -> Result {
-    let began = Instant::now();
-    let progress = context.output.activity("draining");
+fn unfinished(disks: &[Disk], node: u64, path: &str) -> Result<Option<Unfinished>> {
     let name = shown(node, path);
+    let mut reported = disks.iter().filter(|disk| disk.node == node && disk.is_current).peekable();
+    let is_reported = reported.peek().is_some();
 
-    loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
-        let is_over = began.elapsed() >= wait;
-        let disks = match list(context).await {
-            // The masters may be unavailable for a while.
-            Err(CliError::Failed(_)) if !is_over => continue,
-            disks => disks?,
-        };
-
-        let mut reported = disks.iter().filter(|disk| disk.node == node && disk.is_current).peekable();
-        let is_reported = reported.peek().is_some();
-        let state = match reported.find_map(|disk| dir_at(disk, path)) {
-            Some(dir) if dir.failed => return Err(CliError::Failed(format!("disk {name} has failed"))),
-            Some(dir) if dir.drained => return Ok(()),
-            Some(dir) if dir.draining && dir.problem.is_empty() => {
-                format!("still has {}", format::size(dir.used_bytes))
-            }
-            Some(dir) if dir.draining => format!("is not empty: {}", format::name(dir.problem.as_bytes())),
-            Some(_) => return Err(CliError::Failed(format!("the drain of disk {name} was cancelled"))),
-            None if is_reported => {
-                return Err(CliError::Failed(format!("disk {name} was removed meanwhile")));
-            }
-            None => "belongs to a silent daemon".to_owned(),
-        };
-
-        if is_over {
-            return Err(CliError::Failed(format!("after {wait:?}, disk {name} {state}")));
+    let (state, obstacle) = match reported.find_map(|disk| dir_at(disk, path)) {
+        Some(dir) if dir.failed => return Err(CliError::Failed(format!("disk {name} has failed"))),
+        Some(dir) if dir.drained => return Ok(None),
+        Some(dir) if dir.draining => {
+            (format!("still has {}", format::size(dir.used_bytes)), dir.problem.clone())
         }
-        progress.set_message(format!("disk {name} {state}"));
-    }
+        Some(_) => return Err(CliError::Failed(format!("the drain of disk {name} was cancelled"))),
+        None if is_reported => return Err(CliError::Failed(format!("disk {name} was removed meanwhile"))),
+        None => ("belongs to a silent daemon".to_owned(), String::new()),
+    };
+    Ok(Some(Unfinished { state: format!("disk {name} {state}"), obstacle }))
 }
 
 fn print(context: &Context, disks: &[Disk]) -> Result {

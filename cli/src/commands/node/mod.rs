@@ -3,17 +3,15 @@
 mod maintenance;
 pub mod names;
 
+use super::drain_wait::{DrainWait, Unfinished};
 use crate::admin::KeyFile;
 use crate::cluster_status::node_table;
 use crate::context::Context;
 use crate::error::CliError;
-use crate::{Result, arguments, format, json};
+use crate::{Result, format, json};
 use dfs_client::v1::change_node_request::Change;
 use dfs_client::v1::{ChangeNodeRequest, OverviewReply, OverviewRequest};
 use dfs_proto::monitor::status::reported_chunks;
-use std::time::{Duration, Instant};
-
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(clap::Subcommand, Debug)]
 pub enum Command {
@@ -27,15 +25,8 @@ pub enum Command {
     Drain {
         #[command(flatten)]
         node: Node,
-        /// Wait until it is empty, at most this long (default: 7d)
-        #[arg(
-            long,
-            value_name = "SECONDS",
-            num_args = 0..=1,
-            default_missing_value = "7d",
-            value_parser = arguments::seconds::<0, 604_800>
-        )]
-        wait: Option<u64>,
+        #[command(flatten)]
+        wait: DrainWait,
         /// Also if that lowers the write quorum of the cluster or of a file
         #[arg(long)]
         force: bool,
@@ -78,10 +69,9 @@ pub async fn run(context: &Context, command: Command) -> Result {
         Command::OkToStop(args) => maintenance::check_stop(context, args).await,
         Command::Drain { node, wait, force } => {
             let number = change_node(context, &node, Change::Drain, force).await?;
-            if let Some(seconds) = wait {
-                wait_until_empty(context, number, Duration::from_secs(seconds)).await?;
-            }
-            print_state(context, number, if wait.is_some() { "empty" } else { "draining" })
+            let ask = async || context.overview(OverviewRequest::default()).await;
+            let is_empty = wait.until_empty(context, ask, |overview| unfinished(overview, number)).await?;
+            print_state(context, number, if is_empty { "empty" } else { "draining" })
         }
         Command::Undrain { node } => {
             let number = change_node(context, &node, Change::Undrain, false).await?;
@@ -124,38 +114,13 @@ fn chunks_left(overview: &OverviewReply, number: u64) -> Result<Option<u64>> {
     Ok(overview.drain_of(number).map(|drain| drain.chunks_left))
 }
 
-/// Waits until a daemon has no chunk left.
-async fn wait_until_empty(context: &Context, number: u64, wait: Duration) -> Result {
-    let began = Instant::now();
-    let progress = context.output.activity("draining");
+fn unfinished(overview: &OverviewReply, number: u64) -> Result<Option<Unfinished>> {
+    let state = match chunks_left(overview, number)? {
+        Some(0) => return Ok(None),
+        Some(left) => format!("still has {left} chunks"),
+        None => "has not reported its chunks".to_owned(),
+    };
 
-    loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
-        let elapsed = began.elapsed();
-        let overview = match context.overview(OverviewRequest::default()).await {
-            // The masters may be unavailable for a while.
-            Err(CliError::Failed(_)) if elapsed < wait => continue,
-            overview => overview?,
-        };
-
-        let drain = overview.drain_of(number);
-        let mut state = match chunks_left(&overview, number)? {
-            Some(0) => return Ok(()),
-            Some(left) => format!("still has {left} chunks"),
-            None => "has not reported its chunks".to_owned(),
-        };
-        let is_over = elapsed >= wait;
-        if is_over {
-            state += &format!(" after {wait:?}");
-        }
-        if let Some(stalled) = drain.filter(|drain| !drain.obstacle.is_empty()) {
-            state += &format!(": {}", format::name(stalled.obstacle.as_bytes()));
-        }
-
-        let line = format!("chunk daemon {} {state}", format::node_id(number));
-        if is_over {
-            return Err(CliError::Failed(line));
-        }
-        progress.set_message(line);
-    }
+    let obstacle = overview.drain_of(number).map(|drain| drain.obstacle.clone()).unwrap_or_default();
+    Ok(Some(Unfinished { state: format!("chunk daemon {} {state}", format::node_id(number)), obstacle }))
 }
