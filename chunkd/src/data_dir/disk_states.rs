@@ -16,7 +16,6 @@ use std::sync::Arc;
 
 pub const FILE: &str = "DISKS";
 
-/// The text of the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskStates {
     /// 0: nothing was ever stored.
@@ -26,6 +25,16 @@ pub struct DiskStates {
     /// A disk that replaces another at its path gets the same class.
     #[serde(default)]
     pub classes: BTreeMap<PathBuf, String>,
+}
+
+/// One directory's file.
+#[derive(Serialize, Deserialize)]
+struct StoredStates {
+    /// The path that this directory had then.
+    #[serde(default)]
+    own: Option<PathBuf>,
+    #[serde(flatten)]
+    states: DiskStates,
 }
 
 impl DiskStates {
@@ -38,10 +47,20 @@ impl DiskStates {
         self.classes.extend(class.name().map(|name| (dir.to_owned(), name)));
     }
 
-    /// A file that cannot be read counts as none. Blocks.
+    /// A file that cannot be read counts as none. A disk at a new path keeps its class and its drain. Blocks.
     pub fn read(disk: &dyn Disk, dirs: &[PathBuf]) -> Self {
-        let read = |dir: &PathBuf| toml::from_slice::<Self>(&disk.read(&dir.join(FILE)).ok()?).ok();
-        dirs.iter().filter_map(read).max_by_key(|states| states.version).unwrap_or_default()
+        let read = |dir: &PathBuf| toml::from_slice::<StoredStates>(&disk.read(&dir.join(FILE)).ok()?).ok();
+        let files: Vec<_> = dirs.iter().filter_map(|dir| Some((dir, read(dir)?))).collect();
+        let newest = files.iter().map(|(_, file)| &file.states).max_by_key(|states| states.version);
+        let mut states = newest.cloned().unwrap_or_default();
+
+        for (dir, file) in files {
+            let Some(former) = file.own.filter(|own| own != dir) else { continue };
+            states.set_class(dir, file.states.class_of(&former));
+            states.draining.remove(dir);
+            states.draining.extend(file.states.draining.contains(&former).then(|| dir.clone()));
+        }
+        states
     }
 
     /// Takes the removed directories out of a start's list. A failed disk kept its identity when it was removed.
@@ -66,8 +85,9 @@ impl DiskStates {
     /// # Errors
     /// What the last disk says.
     pub fn store(&self, disk: &dyn Disk, dirs: &[Arc<DataDir>]) -> io::Result<()> {
-        let text = toml::to_string(self).map_err(io::Error::other)?;
         let write = |dir: &Arc<DataDir>| {
+            let file = StoredStates { own: Some(dir.path.clone()), states: self.clone() };
+            let text = toml::to_string(&file).map_err(io::Error::other)?;
             let _call = dir.changes.begin();
             durable::replace(disk, &dir.path.join(FILE), text.as_bytes())
         };
@@ -97,5 +117,24 @@ mod tests {
         new.store(&RealDisk, &dirs[1..2]).unwrap();
         std::fs::write(paths[2].join(FILE), "damaged").unwrap();
         assert_eq!(DiskStates::read(&RealDisk, &paths), new);
+    }
+
+    #[test]
+    fn disks_that_swap_their_paths_keep_their_states() {
+        let homes = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let paths = homes.each_ref().map(|home| home.path().to_owned());
+        let states_of = |dir: &PathBuf| {
+            let mut states =
+                DiskStates { version: 1, draining: [dir.clone()].into(), ..DiskStates::default() };
+            states.set_class(dir, "ssd".parse().unwrap());
+            states
+        };
+        states_of(&paths[0]).store(&RealDisk, &paths.clone().map(|path| DataDir::new(path, None))).unwrap();
+
+        let texts = paths.each_ref().map(|path| std::fs::read(path.join(FILE)).unwrap());
+        for (path, text) in paths.iter().rev().zip(texts) {
+            std::fs::write(path.join(FILE), text).unwrap();
+        }
+        assert_eq!(DiskStates::read(&RealDisk, &paths), states_of(&paths[1]));
     }
 }
