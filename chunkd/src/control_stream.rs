@@ -94,6 +94,8 @@ enum End {
     Redirect(String),
     /// It was the leader, and the stream ended.
     Detached(FsError),
+    /// The disks have changed, so the leader needs a new report.
+    Outdated,
     /// It was the leader, and this master has been elected since.
     Superseded(String),
     Failed(FsError),
@@ -143,6 +145,11 @@ impl ControlStream {
                 End::Superseded(leader) => {
                     tracing::warn!(master = address, leader, "detached from the master: another one leads");
                     hint = Some(leader);
+                    pause_ms = PAUSE_MS.0;
+                    last_error.clear();
+                }
+                End::Outdated => {
+                    tracing::info!("the disks have changed: attaching again with a new report");
                     pause_ms = PAUSE_MS.0;
                     last_error.clear();
                 }
@@ -271,7 +278,9 @@ impl ControlStream {
         let leader = if first.leader.is_empty() { address } else { &first.leader };
         let heard = Notify::new();
         let end = tokio::select! {
-            error = self.send_reports(&frames, Duration::from_millis(every_ms)) => End::Detached(error),
+            result = self.send_reports(&frames, Duration::from_millis(every_ms)) => {
+                result.map_or_else(End::Detached, |()| End::Outdated)
+            }
             error = self.listen(&mut orders, &frames, &heard) => End::Detached(error),
             successor = self.await_successor(leader, welcome.term, &heard) => End::Superseded(successor),
         };
@@ -369,19 +378,8 @@ impl ControlStream {
         }
     }
 
-    /// Sends a full report, then heartbeats and periodic reports of unsealed chunks until the stream closes.
-    async fn send_reports(&self, frames: &Frames, every: Duration) -> FsError {
-        match self.report_until_closed(frames, every).await {
-            Ok(never) => match never {},
-            Err(error) => error,
-        }
-    }
-
-    async fn report_until_closed(
-        &self,
-        frames: &Frames,
-        every: Duration,
-    ) -> FsResult<std::convert::Infallible> {
+    /// Sends a full report, then heartbeats and periodic reports of unsealed chunks, until that report is outdated.
+    async fn send_reports(&self, frames: &Frames, every: Duration) -> FsResult<()> {
         let mut meter = LoadMeter::new(&self.store);
         // The first beat goes first: the master knows the space before it hears of many chunks.
         send(frames, self.heartbeat(0, &mut meter).await).await?;
@@ -414,9 +412,7 @@ impl ControlStream {
             loop {
                 tokio::select! {
                     _ = beats.tick() => break,
-                    () = self.store.await_outdated_report() => {
-                        return Err(FsError::new(ErrorCode::ErrorUnavailable, "the disks have changed: sending a new report"));
-                    }
+                    () = self.store.await_outdated_report() => return Ok(()),
                     changed = self.store.next_reports() => send(frames, report(&changed, false)).await?,
                     _ = unsealed.tick() => self.report_matching(frames, |found| !found.sealed).await?,
                 }
