@@ -4,7 +4,7 @@ use super::plan::Levelling;
 use super::{Disks, DrainState};
 use crate::data_dir::backup_files::BackupFiles;
 use crate::data_dir::identity::first_chunk_file;
-use crate::store::dirs::DataDir;
+use crate::store::dirs::{DataDir, WantedClass};
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::WANTED_SEALS_MAX;
 use dfs_proto::storage::StorageClass;
@@ -94,7 +94,7 @@ impl Disks {
     }
 
     async fn move_off(&self, chunk: ChunkId, bytes: u64, class: StorageClass) -> FsResult<()> {
-        let target = self.store.0.dirs.place_in(class, bytes, bytes)?;
+        let target = self.store.0.dirs.place_in(WantedClass::preferably(class), bytes, bytes)?;
         if target.is_draining() {
             return Err(FsError::new(ErrorCode::ErrorNoSpace, "no other disk works"));
         }

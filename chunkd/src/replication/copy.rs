@@ -8,6 +8,7 @@ use crate::forms::Forms;
 use crate::read_stream::{self, unavailable};
 use crate::store::Store;
 use crate::store::commands::CommandOutcome;
+use crate::store::dirs::WantedClass;
 use crate::store::queue::ChunkCommand;
 use crate::store::staged_replica::StagedReplica;
 use dfs_env::Env;
@@ -60,7 +61,7 @@ pub(crate) struct TargetReplica {
     pub epoch: Epoch,
     pub capacity: ByteLen,
     pub length: u64,
-    pub class: StorageClass,
+    pub class: WantedClass,
 }
 
 /// The outcome of starting a copy.
@@ -118,7 +119,7 @@ impl Copier {
             chunk: ChunkId(order.chunk),
             epoch: Epoch(order.epoch),
             capacity: ByteLen(order.capacity),
-            class: StorageClass(order.class),
+            class: WantedClass { class: StorageClass(order.class), is_strict: order.is_strict },
             length: order.length,
         };
 

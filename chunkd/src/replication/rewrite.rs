@@ -8,6 +8,7 @@
 use super::copy::{Copier, CopyStart, StagedHandle, TargetReplica, Throttle};
 use crate::read_stream::{self, ReadStream, requested};
 use crate::store::commands::CommandOutcome;
+use crate::store::dirs::WantedClass;
 use bytes::Bytes;
 use dfs_proto::address::node_at;
 use dfs_proto::checksum::unit_checksums;
@@ -177,7 +178,7 @@ impl Copier {
             epoch: Epoch(order.epoch),
             capacity: ByteLen(order.length),
             length: order.length,
-            class: StorageClass(order.class),
+            class: WantedClass::preferably(StorageClass(order.class)),
         };
 
         let settled = match self.begin(&target, false).await? {

@@ -6,9 +6,8 @@
 //! record n does not delay record n + 1.
 
 use super::{Context, RequestValidator};
-use crate::access::Caller;
 use crate::store::append::NewRecord;
-use crate::store::dirs::shares::{self, Turn};
+use crate::store::dirs::WantedClass;
 use crate::store::durable::WriteProgress;
 use dfs_proto::access::placed_token;
 use dfs_proto::error::ErrorCode;
@@ -118,7 +117,6 @@ async fn begin_append(
     let replicas = placed_token::split(&request.token).1.map_or(1, placed_token::Placement::replicas);
     let own_part = request.payload.len() / replicas.clamp(1, REPLICAS_MAX as usize);
     context.count_traffic(gate.caller, identity, v1::Resource::Write, own_part as u64).await;
-    let turn = context.append_turn(gate.caller, identity, &request).await;
 
     let memory = if forward.is_empty() { &context.forwarded_memory } else { &context.append_memory };
     let permits = (
@@ -140,13 +138,13 @@ async fn begin_append(
     let id = request.id;
     let sync = request.sync;
     let disk = operation.span().phase("disk");
-    let here = context.store.append(chunk, new_record(request), sync);
+    let here = context.store.append(chunk, new_record(request, identity), sync);
     let context = Arc::clone(context);
     let replies = replies.clone();
 
     dfs_env::spawn_eager(async move {
         let mut all = FuturesUnordered::new();
-        let local = context.append_here(chunk, here).inspect(|_| drop((disk, turn)));
+        let local = context.append_here(chunk, here).inspect(|_| drop(disk));
         let remote = answers.into_iter().map(async |(address, answer, _phase)| {
             let given_up = |_| {
                 Err(FsError::new(ErrorCode::ErrorUnavailable, format!("{address}: forwarding was abandoned")))
@@ -210,8 +208,9 @@ async fn permit(semaphore: &Arc<Semaphore>, count: u32) -> FsResult<OwnedSemapho
         .map_err(|closed| FsError::new(ErrorCode::ErrorUnavailable, closed.to_string()))
 }
 
-fn new_record(request: v1::AppendRequest) -> NewRecord {
+fn new_record(request: v1::AppendRequest, identity: u64) -> NewRecord {
     NewRecord {
+        identity,
         epoch: Epoch(request.epoch),
         offset: ByteOffset(request.offset),
         ino: InodeNo(request.ino),
@@ -219,7 +218,7 @@ fn new_record(request: v1::AppendRequest) -> NewRecord {
         checksums: request.checksums,
         payload: request.payload,
         capacity: ByteLen(request.capacity),
-        class: StorageClass(request.class),
+        class: WantedClass { class: StorageClass(request.class), is_strict: request.is_strict },
     }
 }
 
@@ -237,17 +236,6 @@ async fn await_replicas(all: &mut FuturesUnordered<impl Future<Output = ReplicaR
 }
 
 impl Context {
-    /// A forwarded append never waits, because its stream carries those of all identities.
-    async fn append_turn(&self, caller: Caller, identity: u64, request: &v1::AppendRequest) -> Option<Turn> {
-        let chunk = ChunkId(request.chunk);
-        let bytes = request.payload.len() as u64;
-        let held = if request.sync { self.store.held(chunk) } else { None };
-        let unsynced = held.map_or(0, |held| held.length - held.synced);
-
-        let share = shares::Request { identity, bytes, awaited_bytes: bytes + unsynced };
-        self.store.turn(chunk, share, matches!(caller, Caller::Client(_))).await
-    }
-
     fn refusal(&self, id: u64, chunk: u64, failed_node: u64, error: FsError) -> v1::AppendReply {
         let failed_address = self.address.clone();
         v1::AppendReply {

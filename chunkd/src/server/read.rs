@@ -5,7 +5,6 @@ use super::read_backpressure::ReplyPermit;
 use super::read_backpressure::{Answer, StreamBudget};
 use super::{Context, RequestValidator, beyond_token};
 use crate::access::Caller;
-use crate::store::dirs::shares;
 use dfs_chunkfile::Piece;
 use dfs_proto::access::scoped_token::WHOLE;
 use dfs_proto::checksum::crc32c;
@@ -145,10 +144,8 @@ impl Context {
 
         self.store.serves_client();
         let _disk = trace::phase("disk");
-        let bytes = request.length.into();
         let file = locator.as_ref().map_or(chunk, |locator| file_at(locator, request.offset));
-        let share = shares::Request { identity: grant.identity, bytes, awaited_bytes: bytes };
-        let _turn = self.store.turn(file, share, true).await;
+        let _turn = self.store.read_turn(file, grant.identity, request.length.into()).await;
 
         let piece = match locator {
             // Boxed, so that it does not enlarge the task of every read.

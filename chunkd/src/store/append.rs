@@ -1,7 +1,7 @@
 //! Append path: validates each record and writes the accepted ones in as few system calls as possible.
 
 use super::chunk::{Chunk, ChunkState, Phase};
-use super::dirs::DataDir;
+use super::dirs::{DataDir, WantedClass};
 use super::durable::{self, failed};
 use super::format::{Entry, FILE_HEADER, FileHeader, RECORD_HEADER_MAX, Record, RecordKind, digest};
 use bytes::Bytes;
@@ -33,7 +33,9 @@ pub struct NewRecord {
     pub payload: Bytes,
     /// Payload bytes that the chunk may hold: kept when this record creates it.
     pub capacity: ByteLen,
-    pub class: StorageClass,
+    pub class: WantedClass,
+    /// Whose share of the disk it uses; 0: none.
+    pub identity: u64,
 }
 
 impl NewRecord {
@@ -88,6 +90,9 @@ impl Chunk {
             return Err(self.error(ErrorCode::ErrorInvalid, format_args!("a record of {length} bytes")));
         }
 
+        if let Some(cause) = state.no_space.as_ref().filter(|_| offset > state.length) {
+            return Err(cause.clone());
+        }
         if state.phase == Phase::Absent {
             if offset > 0 || length == 0 {
                 return Err(self.error(ErrorCode::ErrorNoChunk, "there is no such chunk here"));
@@ -138,8 +143,13 @@ impl Chunk {
             return Err(self.error(ErrorCode::ErrorRange, text));
         }
 
-        self.reserve_space(state, record, length)?;
-        Ok(end)
+        let reserved = self.reserve_space(state, record, length);
+        let no_space = reserved.clone().err().filter(|error| error.code == ErrorCode::ErrorNoSpace);
+        if no_space != state.no_space {
+            state.no_space.clone_from(&no_space);
+            self.state.lock().no_space = no_space;
+        }
+        reserved.map(|()| end)
     }
 
     /// Reserves space for a record. The first record also creates the file.
@@ -313,12 +323,12 @@ impl Chunk {
         state: &mut ChunkState,
         epoch: Epoch,
         capacity: ByteLen,
-        class: StorageClass,
+        wanted: WantedClass,
         required_bytes: Option<u64>,
     ) -> FsResult<()> {
         let disk = &*self.shared.env.disk;
         loop {
-            let dir = self.shared.dirs.place_in(class, required_bytes.unwrap_or(0), capacity.get())?;
+            let dir = self.shared.dirs.place_in(wanted, required_bytes.unwrap_or(0), capacity.get())?;
             if let Some(bytes) = required_bytes {
                 self.shared.dirs.admit_for(self.id, &dir, bytes)?;
             }
@@ -343,7 +353,7 @@ impl Chunk {
             match created {
                 Ok(file) => {
                     dir.account(FILE_HEADER as u64, 0);
-                    let has_spilled = class != StorageClass::NONE && class != dir.class();
+                    let has_spilled = ![StorageClass::NONE, dir.class()].contains(&wanted.class);
                     let mut here = self.state.lock();
                     here.phase = Phase::Open;
                     here.place = Some((dir, path));

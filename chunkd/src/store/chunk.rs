@@ -88,6 +88,8 @@ pub(super) struct ChunkState {
     pub(super) digest: u32,
     /// Distinguishes a file from one recreated under the same name.
     pub(super) generation: u64,
+    /// Why the record at `length` was refused, if it lacked space. Those that follow it get the same error.
+    pub(super) no_space: Option<FsError>,
     /// No more appends: a write or an fdatasync failed.
     pub(super) broken: Option<FsError>,
     /// No more syncs either: an fdatasync failed, nobody knows what is on disk.
@@ -113,6 +115,7 @@ impl Chunk {
             streamed: 0..0,
             digest: 0,
             generation: shared.next_generation(),
+            no_space: None,
             broken: None,
             sync_failed: false,
             corruption_found: false,

@@ -1,6 +1,7 @@
 //! The leader's commands for one chunk: fence, seal and delete.
 
 use super::chunk::{Chunk, ChunkState, Phase};
+use super::dirs::WantedClass;
 use super::durable::{self, failed};
 use super::format::{
     CHUNK_HEADER_AT, Entry, FILE_HEADER, FileHeader, Record, RecordKind, chunk_length, digest, encode_footer,
@@ -9,7 +10,6 @@ use super::recovery;
 use dfs_env::DiskFile;
 use dfs_env::defect::{self, Defect};
 use dfs_proto::error::ErrorCode;
-use dfs_proto::storage::StorageClass;
 use dfs_proto::{ByteLen, ByteOffset, Epoch, FsResult, InodeNo};
 use std::io::IoSlice;
 use std::sync::Arc;
@@ -44,7 +44,7 @@ impl Chunk {
 
         if state.phase == Phase::Absent {
             self.refuse_if_elsewhere()?;
-            self.create(&mut state, epoch, ByteLen(0), StorageClass::NONE, None)?;
+            self.create(&mut state, epoch, ByteLen(0), WantedClass::default(), None)?;
         } else if epoch > state.epoch || self.shared.spares.lock().contains_key(&self.id) {
             // An existing fence may be recorded only in another file, whose disk may be missing at the next
             // start.

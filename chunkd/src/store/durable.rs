@@ -7,6 +7,7 @@
 //! * A failed fdatasync is never retried, because the kernel may have dropped the data and marked the pages
 //!   clean. The chunk accepts no appends and reports no sync until a restart reads what is really on disk.
 
+use super::dirs::shares::Turn;
 use dfs_env::disk::{Disk, DiskFile, OpenMode};
 use dfs_proto::error::ErrorCode;
 use dfs_proto::{FsError, FsResult};
@@ -38,9 +39,18 @@ pub struct WriteProgress {
 pub struct GroupSync {
     running: bool,
     waiting: Vec<(u64, oneshot::Sender<FsResult<WriteProgress>>)>,
+    /// The shares of the disk that are in use until those bytes are stored.
+    turns: Vec<(u64, Turn)>,
 }
 
 impl GroupSync {
+    /// Keeps a turn until the last request is answered, if any waits.
+    pub fn hold(&mut self, turn: Turn) {
+        if let Some((upto, _)) = self.waiting.last() {
+            self.turns.push((*upto, turn));
+        }
+    }
+
     /// Requests a sync of everything below `upto`. True: the caller must run the sync.
     pub fn ask(&mut self, upto: u64, done: oneshot::Sender<FsResult<WriteProgress>>) -> bool {
         self.waiting.push((upto, done));
@@ -76,6 +86,7 @@ impl GroupSync {
             }
         }
 
+        self.turns.retain(|(upto, _)| self.waiting.iter().any(|(awaited, _)| awaited == upto));
         self.running = !self.waiting.is_empty();
         self.running
     }

@@ -24,9 +24,8 @@ use dfs_chunkfile::Piece;
 use dfs_env::Env;
 use dfs_proto::error::ErrorCode;
 use dfs_proto::limits::SERVED_LATELY_MS;
-use dfs_proto::storage::StorageClass;
 use dfs_proto::{ByteLen, ChunkId, Epoch, FsError, FsResult, v1};
-use dirs::{DataDir, Dirs, chunk_of, shares};
+use dirs::{DataDir, Dirs, WantedClass, chunk_of, shares};
 use disk_watchdog::DiskWatchdog;
 use durable::WriteProgress;
 use parking_lot::Mutex;
@@ -45,6 +44,9 @@ use tokio::time::Instant;
 /// How many threads look at the files of one directory at a start. Each file costs a few short reads, which a
 /// disk does faster when it may choose among them.
 const SCANS: u8 = 8;
+
+/// The longest wait of a read for its share of a disk. Its client gives up on this daemon after five seconds.
+const READ_TURN_WAIT: Duration = Duration::from_secs(4);
 
 /// How often a request checks whether the scan has found its chunk.
 const SCAN_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -323,18 +325,10 @@ impl Store {
         async move { answer.await.unwrap_or_else(|_| Err(unanswered(id))) }
     }
 
-    /// Begins an identity's request on a chunk's disk. `may_wait`: it has a stream of that identity alone. None:
-    /// there is no identity, or no file yet.
-    pub async fn turn(&self, id: ChunkId, request: shares::Request, may_wait: bool) -> Option<shares::Turn> {
-        if request.identity == 0 {
-            return None;
-        }
-
-        let dir = self.dir_of(id)?;
-        if !may_wait {
-            return Some(dir.shares.begin(request));
-        }
-        Some(dir.shares.await_turn(request, || dir.stalled_for() >= self.patience()).await)
+    /// Begins an identity's read on a chunk's disk. None: there is no identity, or no such chunk.
+    pub async fn read_turn(&self, id: ChunkId, identity: u64, bytes: u64) -> Option<shares::Turn> {
+        let request = shares::Request { identity, bytes, awaited_bytes: bytes };
+        self.dir_of(id)?.await_turn(request, READ_TURN_WAIT).await
     }
 
     /// Whether a chunk's disk works, but slowly.
@@ -398,7 +392,7 @@ impl Store {
         epoch: Epoch,
         capacity: ByteLen,
         length: u64,
-        class: StorageClass,
+        class: WantedClass,
     ) -> FsResult<StagedReplica> {
         let shared = Arc::clone(&self.0);
         self.0.env.blocking(move || Ok(shared.draft(id, epoch, capacity, length, class))).await?

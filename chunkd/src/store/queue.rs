@@ -10,6 +10,7 @@ use super::chunk::{Chunk, Phase};
 use super::commands::CommandOutcome;
 use super::dirs::DataDir;
 use super::dirs::moves::Move;
+use super::dirs::shares::{self, Turn};
 use super::disk_watchdog;
 use super::durable::WriteProgress;
 use super::staged_replica::StagedReplica;
@@ -199,6 +200,9 @@ impl Chunk {
     async fn run_appends(self: &Arc<Self>, records: Vec<NewRecord>, answers: Vec<(bool, ProgressSender)>) {
         let bytes: usize = records.iter().map(|record| record.payload.len()).sum();
         let ends: Vec<u64> = records.iter().map(NewRecord::end).collect();
+        let syncs = answers.iter().any(|(sync, _)| *sync);
+        let turn = self.await_turn(&records, bytes as u64, syncs).await;
+
         // A few bytes into the page cache take less time than a change of thread. Creating a file may not be
         // quick, and while the disk is at work a write may have to wait for the file system's journal: if the
         // disk hangs, so would the whole daemon.
@@ -228,9 +232,23 @@ impl Chunk {
         }
 
         let held = self.held();
+        if let Some(turn) = turn
+            && syncs
+        {
+            self.syncs.lock().hold(turn);
+        }
         if held.length.saturating_sub(held.synced) >= UNSYNCED_BYTES && self.syncs.lock().start() {
             tokio::spawn(Arc::clone(self).run_syncs());
         }
+    }
+
+    /// The wait holds up only this chunk, and ends before its writer takes the disk for a stalled one.
+    async fn await_turn(&self, records: &[NewRecord], bytes: u64, syncs: bool) -> Option<Turn> {
+        let held = self.held();
+        let unsynced = if syncs { held.length.saturating_sub(held.synced) } else { 0 };
+        let request =
+            shares::Request { identity: records.first()?.identity, bytes, awaited_bytes: bytes + unsynced };
+        self.dir()?.await_turn(request, self.shared.dirs.patience * 2 / 3).await
     }
 
     /// Answers `done` when everything below `upto` is on disk.

@@ -12,7 +12,7 @@
 use super::StoreContext;
 use super::chunk::{Chunk, ChunkState, Phase};
 use super::commands::CommandOutcome;
-use super::dirs::DataDir;
+use super::dirs::{DataDir, WantedClass};
 use super::durable::{self, failed};
 use super::format::{Entry, FILE_HEADER, FileHeader, Record, RecordKind, digest};
 use super::recovery;
@@ -59,18 +59,18 @@ impl StoreContext {
         epoch: Epoch,
         capacity: ByteLen,
         length: u64,
-        class: StorageClass,
+        wanted: WantedClass,
     ) -> FsResult<StagedReplica> {
         // In the chunk's current directory, a rename replaces it atomically. Both files exist until then; if
         // they do not fit, another directory may have space.
         let here = self.chunks.lock().get(&id).and_then(|chunk| chunk.snapshot().place);
         let may = |dir: &DataDir| {
-            let has_class = class == StorageClass::NONE || dir.class() == class;
+            let has_class = [StorageClass::NONE, dir.class()].contains(&wanted.class);
             has_class && dir.failure().is_none() && !dir.is_draining() && self.dirs.admit(dir, length).is_ok()
         };
         let dir = match here.filter(|(dir, _)| may(dir)) {
             Some((dir, _)) => dir,
-            None => self.dirs.place_in(class, length, length)?,
+            None => self.dirs.place_in(wanted, length, length)?,
         };
         self.draft_in(dir, id, epoch, capacity, length)
     }
@@ -357,6 +357,7 @@ impl Chunk {
                 streamed: 0..0,
                 digest: draft.digest,
                 generation: self.shared.next_generation(),
+                no_space: None,
                 broken: None,
                 sync_failed: false,
                 corruption_found: false,

@@ -5,6 +5,8 @@ pub mod moves;
 mod placement;
 pub mod shares;
 
+pub use placement::WantedClass;
+
 use super::disk_watchdog::{DiskWatchdog, HUNG};
 use super::durable;
 use dfs_env::disk::Space;
@@ -83,7 +85,7 @@ pub struct DataDir {
     /// Apart, as reads may be answered from memory while nothing can be written.
     pub reads: DiskWatchdog,
     pub changes: DiskWatchdog,
-    pub shares: Arc<Shares>,
+    shares: Arc<Shares>,
     /// Bounds the fdatasyncs that run at once.
     pub syncs: Arc<Semaphore>,
     /// Held while the file system is queried for free space.
@@ -256,6 +258,14 @@ impl DataDir {
             );
             estimate.failed = Some(error.message.clone());
         }
+    }
+
+    /// Waits for an identity's share of this disk. None: the request has no identity.
+    pub async fn await_turn(&self, request: shares::Request, patience: Duration) -> Option<shares::Turn> {
+        if request.identity == 0 {
+            return None;
+        }
+        Some(self.shares.await_turn(request, patience).await)
     }
 
     /// A file grew or shrank.

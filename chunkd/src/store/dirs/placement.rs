@@ -11,13 +11,28 @@ use tokio::time::Instant;
 /// A disk gets no new chunks while another has this many times its free space.
 const FREE_SPACE_RATIO: u64 = 8;
 
+/// The class of the disk for a new file.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct WantedClass {
+    pub class: StorageClass,
+    /// The file must not spill over to a disk of another class.
+    pub is_strict: bool,
+}
+
+impl WantedClass {
+    #[must_use]
+    pub const fn preferably(class: StorageClass) -> Self {
+        Self { class, is_strict: false }
+    }
+}
+
 impl Dirs {
     /// As [`Self::place_in`], for a file without a class.
     ///
     /// # Errors
     /// ERROR_IO when every directory has failed.
     pub fn place(&self, bytes: u64) -> FsResult<Arc<DataDir>> {
-        self.place_in(StorageClass::NONE, bytes, bytes)
+        self.place_in(WantedClass::default(), bytes, bytes)
     }
 
     /// The directory for a new file that needs `least` bytes now and may grow to `bytes`: the idle one with the
@@ -25,8 +40,9 @@ impl Dirs {
     /// another class only if none of this class can take the file.
     ///
     /// # Errors
-    /// ERROR_IO when every directory has failed.
-    pub fn place_in(&self, class: StorageClass, least: u64, bytes: u64) -> FsResult<Arc<DataDir>> {
+    /// ERROR_IO when every directory has failed; ERROR_NO_SPACE instead of leaving a strict class.
+    pub fn place_in(&self, wanted: WantedClass, least: u64, bytes: u64) -> FsResult<Arc<DataDir>> {
+        let class = wanted.class;
         let mut placements = self.placements.lock();
         let now = Instant::now();
         let moves = |dir: &DataDir| dir.stalled_for() < self.patience;
@@ -37,6 +53,8 @@ impl Dirs {
         let suitable: Vec<_> = open.iter().filter(|dir| suits(dir)).cloned().collect();
         if !suitable.is_empty() {
             open = suitable;
+        } else if wanted.is_strict && class != StorageClass::NONE {
+            return Err(FsError::new(ErrorCode::ErrorNoSpace, format!("no disk of class {class} has space")));
         }
 
         let ample = self.ample_room(&open, bytes);
@@ -103,7 +121,9 @@ mod tests {
     async fn a_file_leaves_its_class_only_if_it_does_not_fit() {
         let dirs = dirs(None);
         let ssd = "ssd".parse().unwrap();
-        let place = |class, least| dirs.place_in(class, least, 5000).unwrap().path.display().to_string();
+        let place = |class, least| {
+            dirs.place_in(WantedClass::preferably(class), least, 5000).unwrap().path.display().to_string()
+        };
         nth(&dirs, 0).set_class(ssd);
         assert_eq!([10, 900, 901].map(|least| place(ssd, least)), ["/a", "/a", "/b"]);
 

@@ -1,11 +1,11 @@
 //! Shares a busy disk equally among identities.
 //!
 //! A disk serves its queue in order, so the identity with the most requests in flight would get most of it. An
-//! identity that has had more than another, whose requests are slow, may therefore have only a little in flight.
-//! It is never stopped, so the disk does not idle. With one identity, or while requests are quick, none waits.
+//! identity that has had more than another active one may therefore have only a *window* in flight, which follows
+//! what the disk does quickly. It is never stopped, so the disk does not idle. A lone identity never waits.
 
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,66 +14,69 @@ use tokio::time::{Instant, timeout_at};
 
 /// A request that takes this long has waited for the disk.
 const SLOW: Duration = Duration::from_millis(25);
-/// What an identity may have in flight in any case, and by how much it may lead.
-const FREE_BYTES: u64 = 1 << 20;
+/// The bounds of the window. An identity may also lead by the first.
+const WINDOW_MIN: u64 = 1 << 20;
+const WINDOW_MAX: u64 = 256 << 20;
 /// A shorter request counts as this long, for its seek.
 const COST_MIN: u64 = 128 << 10;
 /// An identity that is further behind cannot claim the rest.
 const LAG_MAX: u64 = 256 << 20;
-/// An identity that is idle for this long begins level with the others. It also bounds each step of a wait.
-const MEMORY: Duration = Duration::from_secs(1);
+/// An identity is active for this long after a request. After that, it begins level with the others.
+const ACTIVE_FOR: Duration = Duration::from_secs(5);
 
 struct Account {
     /// The cost of its requests, from an arbitrary origin.
     served: u64,
     in_flight: u64,
-    /// When each request in flight began, the oldest first.
-    began: VecDeque<Instant>,
-    /// A slow request counts for as long again as it took, which bridges the gap to the next one.
-    is_slow_until: Instant,
-    active_at: Instant,
+    ended_at: Instant,
     /// Its waiting requests take this in turn, and each has a reference.
     queue: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Account {
-    fn is_slow(&self, now: Instant) -> bool {
-        now < self.is_slow_until || self.began.front().is_some_and(|began| now - *began >= SLOW)
-    }
-
     fn has_waiters(&self) -> bool {
         Arc::strong_count(&self.queue) > 1
     }
 
     fn is_active(&self, now: Instant) -> bool {
-        !self.began.is_empty() || self.has_waiters() || now - self.active_at < MEMORY
+        self.in_flight > 0 || self.has_waiters() || now - self.ended_at < ACTIVE_FOR
     }
 }
 
 #[derive(Default)]
-struct Accounts(BTreeMap<u64, Account>);
+struct Accounts {
+    all: BTreeMap<u64, Account>,
+    window: u64,
+}
 
 impl Accounts {
     fn open(&mut self, identity: u64, now: Instant) -> &mut Account {
-        self.0.retain(|_, account| account.is_active(now));
-        let most = self.0.values().map(|account| account.served).max().unwrap_or(0);
-        let account = self.0.entry(identity).or_insert_with(|| Account {
-            served: most,
-            in_flight: 0,
-            began: VecDeque::new(),
-            is_slow_until: now,
-            active_at: now,
-            queue: Arc::default(),
-        });
+        self.all.retain(|_, account| account.is_active(now));
+        let most = self.all.values().map(|account| account.served).max().unwrap_or(0);
+        let new = || Account { served: most, in_flight: 0, ended_at: now, queue: Arc::default() };
 
+        let account = self.all.entry(identity).or_insert_with(new);
         account.served = account.served.max(most.saturating_sub(LAG_MAX));
         account
     }
 
-    fn must_wait(&self, identity: u64, now: Instant) -> bool {
-        let Some(own) = self.0.get(&identity) else { return false };
-        let is_owed = |other: &Account| other.served + FREE_BYTES < own.served && other.is_slow(now);
-        own.in_flight >= FREE_BYTES && self.0.values().any(is_owed)
+    fn must_wait(&self, identity: u64) -> bool {
+        let Some(own) = self.all.get(&identity) else { return false };
+        own.in_flight >= self.window.max(WINDOW_MIN)
+            && self.all.values().any(|other| other.served + WINDOW_MIN < own.served)
+    }
+
+    /// A quick request widens the window, up to twice what is in use. A slow one halves it.
+    fn end(&mut self, turn: &Turn, now: Instant) {
+        let Some(account) = self.all.get_mut(&turn.identity) else { return };
+        if now - turn.began >= SLOW {
+            self.window /= 2;
+        } else if self.window < 2 * account.in_flight {
+            self.window = (self.window + turn.cost).min(WINDOW_MAX);
+        }
+
+        account.in_flight -= turn.cost;
+        account.ended_at = now;
     }
 }
 
@@ -103,63 +106,53 @@ pub struct Turn {
 }
 
 impl Shares {
-    /// Begins a request without a wait.
-    pub fn begin(self: &Arc<Self>, request: Request) -> Turn {
-        self.begin_in(&mut self.accounts.lock(), request)
-    }
-
-    fn begin_in(self: &Arc<Self>, accounts: &mut Accounts, request: Request) -> Turn {
+    fn begin(self: &Arc<Self>, accounts: &mut Accounts, request: Request) -> Turn {
         let began = Instant::now();
         let cost = request.awaited_bytes.max(COST_MIN);
         let account = accounts.open(request.identity, began);
         account.served += request.bytes.max(COST_MIN);
         account.in_flight += cost;
-        account.began.push_back(began);
         Turn { shares: Arc::clone(self), identity: request.identity, cost, began }
     }
 
-    /// Begins a request when it is its identity's turn, or when the disk `is_stalled`.
-    pub async fn await_turn(self: &Arc<Self>, request: Request, is_stalled: impl Fn() -> bool) -> Turn {
+    /// Begins a request when it is its identity's turn, and after `patience` at the latest.
+    pub async fn await_turn(self: &Arc<Self>, request: Request, patience: Duration) -> Turn {
         let queue = {
             let mut accounts = self.accounts.lock();
-            let now = Instant::now();
-            let must_wait = accounts.must_wait(request.identity, now);
-            match accounts.0.get(&request.identity) {
-                Some(account) if must_wait || account.has_waiters() => Arc::clone(&account.queue),
-                _ => return self.begin_in(&mut accounts, request),
+            match accounts.all.get(&request.identity) {
+                Some(own) if own.has_waiters() || accounts.must_wait(request.identity) => {
+                    Arc::clone(&own.queue)
+                }
+                _ => return self.begin(&mut accounts, request),
             }
         };
 
-        let _first = queue.lock().await;
-        let deadline = Instant::now() + MEMORY;
-        loop {
-            let mut ended = pin!(self.ended.notified());
-            ended.as_mut().enable();
-            let must_wait = self.accounts.lock().must_wait(request.identity, Instant::now());
-            if !must_wait || is_stalled() || timeout_at(deadline, ended).await.is_err() {
-                return self.begin(request);
+        let wait = async {
+            let _first = queue.lock().await;
+            loop {
+                let mut ended = pin!(self.ended.notified());
+                ended.as_mut().enable();
+                {
+                    let mut accounts = self.accounts.lock();
+                    if !accounts.must_wait(request.identity) {
+                        return self.begin(&mut accounts, request);
+                    }
+                }
+                ended.await;
             }
-        }
+        };
+        // Boxed, so that it does not enlarge every request.
+        let turn = Box::pin(timeout_at(Instant::now() + patience, wait)).await;
+        turn.unwrap_or_else(|_| self.begin(&mut self.accounts.lock(), request))
     }
 }
 
 impl Drop for Turn {
     fn drop(&mut self) {
         let mut accounts = self.shares.accounts.lock();
-        let now = Instant::now();
-        let took = now - self.began;
-        if let Some(account) = accounts.0.get_mut(&self.identity) {
-            account.in_flight -= self.cost;
-            account.active_at = now;
-            if let Ok(at) = account.began.binary_search(&self.began) {
-                account.began.remove(at);
-            }
-            if took >= SLOW {
-                account.is_slow_until = account.is_slow_until.max(now + took.min(MEMORY));
-            }
-        }
+        accounts.end(self, Instant::now());
 
-        let has_waiters = accounts.0.values().any(Account::has_waiters);
+        let has_waiters = accounts.all.values().any(Account::has_waiters);
         drop(accounts);
         if has_waiters {
             self.shares.ended.notify_waiters();
@@ -182,7 +175,7 @@ mod tests {
         let read = async |identity: usize| {
             loop {
                 let request = Request { identity: identity as u64, bytes: 1 << 20, awaited_bytes: 1 << 20 };
-                let _turn = shares.await_turn(request, || false).await;
+                let _turn = shares.await_turn(request, Duration::from_secs(4)).await;
                 let _disk = disk.lock().await;
                 tokio::time::sleep(Duration::from_millis(millis)).await;
                 counts[identity].update(|count| count + 1);
@@ -203,7 +196,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn quick_requests_never_wait() {
+    async fn quick_requests_hardly_wait() {
         let [many, one] = completed([8, 1], 1).await;
         assert!(many > 7 * one, "{many} and {one}");
     }

@@ -45,7 +45,8 @@ pub(super) fn payload(seed: u64, length: usize) -> Bytes {
 
 pub(super) fn record(epoch: u32, offset: u64, payload: Bytes) -> NewRecord {
     NewRecord {
-        class: StorageClass::NONE,
+        class: WantedClass::default(),
+        identity: 0,
         epoch: Epoch(epoch),
         offset: ByteOffset(offset),
         ino: InodeNo(5),
@@ -244,6 +245,19 @@ async fn capacity_is_kept_also_when_it_is_eight_bytes() {
     let sealed = store.order(ID, ChunkCommand::Seal { epoch: Epoch(2), length: 8 }).await.expect("sealed");
     assert_eq!(sealed.length, 8);
     assert_eq!(read(&store, 2, 6).await.expect("read").len(), 6);
+}
+
+#[tokio::test]
+async fn only_a_strict_record_is_refused_outside_its_class() {
+    let store = open(&TestDisk::default()).await;
+    let fast = |is_strict| NewRecord {
+        class: WantedClass { class: "ssd".parse().unwrap(), is_strict },
+        ..record(1, 0, payload(0, 5))
+    };
+    let next = record(1, 5, payload(5, 5));
+    let (first, second) = tokio::join!(store.append(ID, fast(true), false), store.append(ID, next, false));
+    assert_eq!([code(first), code(second)], [ErrorCode::ErrorNoSpace; 2]);
+    assert_eq!(store.append(ID, fast(false), false).await.expect("it spills over").length, 5);
 }
 
 #[tokio::test]
