@@ -68,3 +68,20 @@ def test_the_status_shows_the_release_of_each_server_and_client(sandbox):
 
     cluster.wait_for("all have reported", lambda: releases() == [release] * 5)
     assert cluster.dfs("status", "--clients").stdout.count(f" {release}\n") == 5
+
+
+def test_a_chunk_that_the_leader_seals_under_its_writer_is_no_failure(sandbox):
+    cluster = Cluster(sandbox).up()
+    with open(cluster.mount() / "database", "wb", buffering=0) as file:
+
+        def overwrite():
+            os.pwrite(file.fileno(), os.urandom(4096), 0)
+            os.fsync(file.fileno())
+            return cluster.slices("/database")[0]["chunk"]
+
+        first = overwrite()
+        cluster.dfs("set", "--erasure", "2+1", "/database")
+        cluster.wait_for("its chunk is sealed", lambda: cluster.slices("/database")[0]["state"] != "open")
+        assert overwrite() != first
+
+    assert "chunk abandoned" not in cluster.log("mount")

@@ -22,6 +22,8 @@ use std::time::Duration;
 /// Uncommitted data may use one part in this many of the daemons' free space, because other clients write
 /// there too.
 const SHARE: u64 = 8;
+/// Within this time, heartbeats tell the leader of all daemons that have no space left in a class.
+const CLASS_REPORT_TIME: Duration = Duration::from_secs(10);
 
 /// A period in which the masters report that every daemon is full.
 #[derive(Debug)]
@@ -38,10 +40,21 @@ impl Pool {
     pub(super) fn refused(&mut self, error: &FsError, now: Duration) {
         // After a long gap between requests, start a new period: there may have been space meanwhile.
         let lately = |full: &Full| now.saturating_sub(full.until) < Duration::from_millis(FULL_MS);
+        self.class_full_at = None;
         let since = self.full.take().filter(lately).map_or(now, |full| full.since);
         if error.code == ErrorCode::ErrorNoSpace {
             self.full = Some(Full { since, until: now, error: error.clone() });
         }
+    }
+
+    /// Whether the leader should avoid a daemon that has refused a chunk with this error. One with a full class
+    /// still takes other data, and its heartbeats tell the leader, unless its disk reports space that it lacks.
+    pub(super) fn blames_daemon(&mut self, class: u64, error: &FsError, now: Duration) -> bool {
+        // A chunk whose first record was refused does not exist for the next ones.
+        if class == 0 || !matches!(error.code, ErrorCode::ErrorNoSpace | ErrorCode::ErrorNoChunk) {
+            return true;
+        }
+        now >= *self.class_full_at.get_or_insert(now) + CLASS_REPORT_TIME
     }
 
     /// Adjusts the limit to the daemons' free space. Lifts it once that covers `memory`, the most that can be

@@ -265,6 +265,8 @@ pub struct Pool {
     pub roomy_at: Option<Duration>,
     /// Set after a daemon ran out of space: how many bytes may follow a chunk's oldest uncommitted record.
     pub tight: Option<u64>,
+    /// When a daemon first had no space in a class, since the last commit or refusal of the leader.
+    pub class_full_at: Option<Duration>,
     /// Set while the masters report that every daemon is full.
     pub full: Option<Full>,
 }

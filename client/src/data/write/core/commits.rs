@@ -192,6 +192,7 @@ impl Core {
             && let Some(pool) = self.pools.get_mut(&chunk.policy)
         {
             pool.failures = 0;
+            pool.class_full_at = None;
         }
 
         let cache_base = match self.chunks.get(&record.chunk) {

@@ -427,7 +427,13 @@ impl Core {
         now: Duration,
     ) {
         let Some(chunk) = self.chunks.remove(&id) else { return };
-        tracing::warn!(chunk = %id, %error, ?suspects, "chunk abandoned; resending its uncommitted data");
+        if error.code == ErrorCode::ErrorStaleEpoch {
+            // The leader also seals for planned work, such as compaction, and it logs the faults that it finds.
+            tracing::debug!(chunk = %id, "the leader has sealed a chunk; resending its uncommitted data");
+        } else {
+            tracing::warn!(chunk = %id, %error, ?suspects, "chunk abandoned; resending its uncommitted data");
+        }
+
         self.health.failed(now);
         if chunk.burst.is_some() {
             // Other daemons may be able to reach a replica that this client cannot.
@@ -440,7 +446,9 @@ impl Core {
         self.actions
             .retain(|action| !matches!(action, Action::Append { request, .. } if request.chunk == id.get()));
         if request_seal {
-            self.seal(id, true, suspects);
+            let pool = self.pools.get_mut(&chunk.policy);
+            let is_blamed = pool.is_none_or(|pool| pool.blames_daemon(chunk.access.class, error, now));
+            self.seal(id, true, if is_blamed { suspects } else { &[] });
         }
 
         let suspect = |access: &ChunkAccess| {
@@ -539,6 +547,7 @@ fn append(chunk: &OpenChunk, id: u64, record: Option<(InodeNo, &Record)>, sync: 
         token: chunk.access.token.clone(),
         capacity: chunk.access.capacity,
         class: chunk.access.class,
+        is_strict: chunk.policy.is_strict,
         ..v1::AppendRequest::default()
     };
 
