@@ -48,7 +48,10 @@ impl ClientState {
 
     /// Charges a read to the rate limits.
     pub(super) fn charge_read(&self, uid: u32, bytes: u64) {
-        self.session.rate_limits().charge_read(uid, bytes, || self.data.reader.peers().bandwidth.received());
+        let reader = &self.data.reader;
+        let limit =
+            self.session.rate_limits().charge_read(uid, bytes, || reader.peers().bandwidth.received());
+        reader.follow_rate_limit(limit);
     }
 
     fn scrape_waits(&self, scrape: &mut Scrape) {

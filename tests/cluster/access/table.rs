@@ -233,6 +233,7 @@ fn operations(dir: u64, file: u64, symlink: u64) -> Vec<(request::Op, &'static s
         (op!(hold TakeLease { ino: dir, kind: v1::LeaseKind::LeaseWrite.into() }), "...aaas"),
         (op!(query ReadDir { ino: dir, plus: true, take: true, recall: true }), "......s"),
         (op!(hold TakeCredit { ino: file }), "......s"),
+        (op!(hold TakeRate {}), "......."),
         (op!(hold ReportOpen { ino: file }), "......s"),
         (change(dir, Change::SetAuditOpens(true)), "..prpps"),
         (change(dir, Change::CreateSnapshot(message!(CreateSnapshot { name: "s".into() }))), "...rpps"),

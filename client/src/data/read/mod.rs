@@ -57,7 +57,7 @@ use small_file_readahead::{SmallFileReadahead, Wide};
 use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::task::Poll;
 use tokio::runtime::Handle;
 
@@ -90,6 +90,8 @@ pub(crate) struct Reader {
     handle: Handle,
     /// The setting for the readahead of one stream, in bytes.
     ahead_max: u64,
+    /// The same under a rate limit.
+    limited_ahead_max: AtomicU64,
     /// Counts random reads of heavily fragmented files.
     scattered: AtomicU32,
     pub(crate) lookups: Lookups,
@@ -195,6 +197,7 @@ impl Reader {
             whole_files: WholeFiles::default(),
             layout_prefetch: LayoutPrefetch::default(),
             ahead_max: config.readahead_bytes,
+            limited_ahead_max: AtomicU64::new(u64::MAX),
             master,
             locations,
             handle,

@@ -13,15 +13,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
+use tokio::sync::SetOnce;
 use tokio::time::{Instant, sleep, timeout};
 
 /// A waiting call may hold kernel locks that a lease recall needs. So once a recall has taken this long, calls
 /// go ahead, and later ones wait for their debt.
 const RECALL_PATIENCE: Duration = Duration::from_millis(200);
+/// The longest debt after a recall, in seconds. Its flush may have taken all pages of a mapping.
+const RECALL_DEBT_S: u64 = 60;
 /// Without an answer of the leader in this time, the client takes the whole limit for itself.
 const ANSWER_WAIT: Duration = Duration::from_secs(1);
-/// What may be fetched ahead of the reads that are charged.
-const READAHEAD_FREE: u64 = 32 << 20;
+/// What may be fetched ahead of the reads that are charged: so many bytes, and so many seconds of the rate.
+const READAHEAD_FREE: u64 = 40 << 20;
+const READAHEAD_FREE_S: u64 = 2;
 
 /// One rate, for a user with a limit or for all others.
 struct Bucket {
@@ -30,8 +34,8 @@ struct Bucket {
     /// Both are totals.
     used: AtomicU64,
     granted: AtomicU64,
-    /// Its limit has changed.
-    is_retired: AtomicBool,
+    /// Set when its limit has changed.
+    retired: SetOnce<()>,
     /// Held while the leader is asked.
     turn: tokio::sync::Mutex<()>,
 }
@@ -39,7 +43,7 @@ struct Bucket {
 impl Bucket {
     /// Whether a call may go on that has found this much used.
     fn covers(&self, used: u64) -> bool {
-        self.granted.load(Ordering::Relaxed) > used || self.is_retired.load(Ordering::Relaxed)
+        self.granted.load(Ordering::Relaxed) > used || self.retired.initialized()
     }
 }
 
@@ -69,9 +73,16 @@ pub struct Recalling<'l> {
 
 impl Drop for Recalling<'_> {
     fn drop(&mut self) {
-        let recalls = &mut self.limits.state.lock().recalls;
-        if let Some(at) = recalls.iter().position(|entry| *entry == self.entry) {
-            recalls.remove(at);
+        let mut state = self.limits.state.lock();
+        if let Some(at) = state.recalls.iter().position(|entry| *entry == self.entry) {
+            state.recalls.remove(at);
+        }
+
+        for bucket in state.buckets.values() {
+            let owed = bucket.rate.saturating_mul(RECALL_DEBT_S);
+            bucket
+                .granted
+                .fetch_max(bucket.used.load(Ordering::Relaxed).saturating_sub(owed), Ordering::Relaxed);
         }
     }
 }
@@ -85,7 +96,9 @@ impl RateLimits {
 
         state.buckets.retain(|(uid, resource), bucket| {
             let is_unchanged = lowest_rate(&limits, *uid, *resource) == Some(bucket.rate);
-            bucket.is_retired.store(!is_unchanged, Ordering::Relaxed);
+            if !is_unchanged {
+                let _only_call = bucket.retired.set(());
+            }
             is_unchanged
         });
         for limit in &limits {
@@ -97,7 +110,7 @@ impl RateLimits {
                     rate: lowest_rate(&limits, limit.uid, resource).unwrap_or(u64::MAX),
                     used: AtomicU64::new(0),
                     granted: AtomicU64::new(0),
-                    is_retired: AtomicBool::new(false),
+                    retired: SetOnce::new(),
                     turn: tokio::sync::Mutex::default(),
                 };
                 state.buckets.entry((limit.uid, resource)).or_insert_with(|| Arc::new(bucket));
@@ -133,22 +146,24 @@ impl RateLimits {
     }
 
     /// Charges a read. Under a limit on all calls, it also pays for what was fetched in vain, because the chunk
-    /// daemons count that. `fetched`: the total of all bytes from them.
-    pub fn charge_read(&self, uid: u32, bytes: u64, fetched: impl FnOnce() -> u64) {
+    /// daemons count that. Returns such a limit. `fetched`: the total of all bytes from the daemons.
+    pub fn charge_read(&self, uid: u32, bytes: u64, fetched: impl FnOnce() -> u64) -> Option<u64> {
         if !self.is_limited() {
-            return;
+            return None;
         }
 
         let fetched = fetched();
         let mut state = self.state.lock();
         let charged = state.charged_fetches.unwrap_or(fetched);
-        let limits_all = state.buckets.contains_key(&(None, Resource::Read));
-        let wasted = if limits_all { fetched.saturating_sub(charged + READAHEAD_FREE) } else { 0 };
-        let amount = bytes.max(wasted);
+        let rate = state.buckets.get(&(None, Resource::Read)).map(|bucket| bucket.rate);
+        let free = rate
+            .map_or(u64::MAX, |rate| rate.saturating_mul(READAHEAD_FREE_S).saturating_add(READAHEAD_FREE));
+        let amount = bytes.max(fetched.saturating_sub(charged).saturating_sub(free));
         state.charged_fetches = Some(fetched.min(charged + amount));
         drop(state);
 
         self.charge(uid, Resource::Read, amount);
+        rate
     }
 
     /// None: there are no limits.
@@ -205,6 +220,7 @@ impl Session {
             tokio::select! {
                 biased;
                 () = self.take_parts(&bucket, resource, used) => {}
+                () = bucket.retired.wait() => {}
                 () = self.rate_limits().await_late_recall() => {}
             }
         })
@@ -273,6 +289,6 @@ mod tests {
             limits.charge_read(0, 10, || fetched);
             limits.bucket(0, Resource::Read).unwrap().used.load(Ordering::Relaxed)
         };
-        assert_eq!([0, READAHEAD_FREE, READAHEAD_FREE + 1010].map(used_after), [10, 20, 1020]);
+        assert_eq!([0, READAHEAD_FREE, READAHEAD_FREE + 1110].map(used_after), [10, 20, 1020]);
     }
 }

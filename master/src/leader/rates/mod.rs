@@ -4,9 +4,9 @@
 mod overdraft;
 
 use crate::state::{self, Kv};
-use dfs_proto::NodeId;
-use dfs_proto::access::rates::Schedule;
+use dfs_proto::access::rates::{PARTS_PER_SECOND, Schedule};
 use dfs_proto::v1::{IdentityThrottle, IdentityTraffic, RateLimit, Rates, Resource, SessionLimit, TakeRate};
+use dfs_proto::{NodeId, SessionId};
 use overdraft::Overdraft;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -16,6 +16,8 @@ use std::time::Duration;
 
 /// A client may be this late for its next part without losing any.
 const BURST: Duration = Duration::from_millis(200);
+/// Or this early, because its clock runs faster.
+const EARLY: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Subject {
@@ -35,6 +37,21 @@ struct Account {
     rates: Rates,
     schedules: [Schedule; 3],
     overdrafts: [Overdraft; 3],
+    /// When the parts begin that clients wait for, by session and limited user.
+    awaited: BTreeMap<(Resource, SessionId, Option<u32>), Duration>,
+}
+
+impl Account {
+    /// A session has one future part at a time, so that it cannot book the rate for hours.
+    fn take(&mut self, taker: (Resource, SessionId, Option<u32>), amount: u64, now: Duration) -> Duration {
+        let (resource, ..) = taker;
+        let Some(rate) = self.rates.of(resource) else { return Duration::ZERO };
+        self.awaited.retain(|_, begins| now + EARLY < *begins);
+
+        let amount = amount.min(rate.div_ceil(PARTS_PER_SECOND));
+        let schedule = &mut self.schedules[resource as usize];
+        *self.awaited.entry(taker).or_insert_with(|| now + schedule.take(amount, rate, BURST, now)) - now
+    }
 }
 
 #[derive(Default)]
@@ -104,18 +121,15 @@ impl RateLimits {
     }
 
     /// Hands out a part of the limits of an identity and a user. Returns how long the client must wait for it.
-    pub fn take(&self, identity: u64, take: &TakeRate, now: Duration) -> Duration {
+    pub fn take(&self, identity: u64, session: SessionId, take: &TakeRate, now: Duration) -> Duration {
         let mut table = self.table.lock();
-        let subjects = [table.subjects.get(&identity).cloned(), take.uid.map(Subject::User)];
-        let resource = take.resource();
+        let uid = take.uid.filter(|uid| table.accounts.contains_key(&Subject::User(*uid)));
+        let subjects = [table.subjects.get(&identity).cloned(), uid.map(Subject::User)];
 
         let mut longest = Duration::ZERO;
         for subject in subjects.iter().flatten() {
-            if let Some(account) = table.accounts.get_mut(subject)
-                && let Some(rate) = account.rates.of(resource)
-            {
-                let wait = account.schedules[resource as usize].take(take.amount.min(rate), rate, BURST, now);
-                longest = longest.max(wait);
+            if let Some(account) = table.accounts.get_mut(subject) {
+                longest = longest.max(account.take((take.resource(), session, uid), take.amount, now));
             }
         }
         longest
@@ -213,12 +227,13 @@ mod tests {
     #[test]
     fn all_clients_share_a_limit_and_the_lower_of_two_counts() {
         let limits = limits();
-        let wait = |identity, uid| {
-            let take = TakeRate { resource: Resource::Write.into(), amount: 100, uid };
-            limits.take(identity, &take, NOW).as_millis()
+        let wait = |identity, session, uid| {
+            let take = TakeRate { resource: Resource::Write.into(), amount: u64::MAX, uid };
+            limits.take(identity, SessionId(session), &take, NOW).as_millis()
         };
-        assert_eq!([1, 2, 1, 2, 1, 3].map(|identity| wait(identity, None)), [0, 0, 0, 100, 200, 0]);
-        assert_eq!([3, 3, 1].map(|identity| wait(identity, Some(7))), [0, 800, 1800]);
+        assert_eq!([1, 2, 3, 4, 5].map(|session| wait(1 + session % 2, session, None)), [0, 0, 0, 100, 200]);
+        assert_eq!([wait(3, 6, None), wait(3, 6, Some(7)), wait(1, 7, Some(7))], [0, 0, 300]);
+        assert_eq!([6; 4].map(|session| wait(3, session, Some(7))), [0, 100, 100, 100], "one future part");
     }
 
     #[test]

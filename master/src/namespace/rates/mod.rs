@@ -22,7 +22,8 @@ pub fn keep_own(rule: &AccessRule, limits: &mut Vec<SessionLimit>) {
 
 pub fn take(link: &SessionLink, seq: u64, take: TakeRate) -> Answered {
     let take = TakeRate { uid: link.rule.user().map(|user| user.uid).or(take.uid), ..take };
-    let wait = link.namespace.leader.rates.take(link.rule.identity, &take, link.namespace.now());
+    let wait =
+        link.namespace.leader.rates.take(link.rule.identity, link.session, &take, link.namespace.now());
     reply::reply(seq, reply::answer(Body::WaitUs(u64::try_from(wait.as_micros()).unwrap_or(u64::MAX))))
 }
 

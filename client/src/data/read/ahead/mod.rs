@@ -10,6 +10,7 @@ use dfs_proto::v1::Attr;
 use dfs_proto::{ChunkId, InodeNo};
 use std::convert::Infallible;
 use std::ops::Range;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use strides::Records;
 
@@ -21,6 +22,8 @@ const DISKS_OF_WINDOW: u64 = 3;
 const KEPT_BEHIND: u64 = 4 * BLOCK;
 /// A window grows beyond [`WINDOW`] only to what the link carries in this time. More could not arrive sooner.
 const WINDOW_SECONDS: u64 = 2;
+/// A second of a rate limit is this many windows.
+const LIMITED_WINDOWS_PER_SECOND: u64 = 8;
 /// How long a read waits for slices that only its readahead needs.
 const EXTENSION_WAIT: Duration = Duration::from_millis(250);
 /// How often readahead is continued while a read waits.
@@ -46,10 +49,20 @@ impl Reader {
         self.peers().bandwidth.rate().saturating_mul(WINDOW_SECONDS).clamp(WINDOW, for_disks)
     }
 
+    /// Readahead counts towards a limit on all reads, so long windows would use it up for minutes in advance.
+    pub(crate) fn follow_rate_limit(&self, rate: Option<u64>) {
+        let most = rate.map_or(u64::MAX, |rate| (rate / LIMITED_WINDOWS_PER_SECOND).max(BLOCK));
+        if self.limited_ahead_max.load(Relaxed) != most {
+            self.limited_ahead_max.store(most, Relaxed);
+        }
+    }
+
     pub(super) fn ahead_limits(&self) -> Limits {
+        let usual = if self.ahead_max == ClientConfig::READAHEAD_AUTO { WINDOW } else { self.ahead_max };
+        let limited = self.limited_ahead_max.load(Relaxed);
         Limits {
-            stream: if self.ahead_max == ClientConfig::READAHEAD_AUTO { WINDOW } else { self.ahead_max },
-            waiting_stream: self.window_max(),
+            stream: usual.min(limited),
+            waiting_stream: self.window_max().min(limited),
             file: self.ahead_memory(),
             fetchable: self.peers().bandwidth.ahead().min(self.room_in_flight()),
         }
