@@ -181,6 +181,7 @@
 
 /**
  * @typedef {object} Disk
+ * @property {string | null} class
  * @property {number} errors
  * @property {number} free
  * @property {string} host
@@ -435,6 +436,7 @@
  * @typedef {object} Properties
  * @property {boolean} acl
  * @property {boolean} changeable
+ * @property {string | null} class
  * @property {number | null} created
  * @property {string | null} erasure
  * @property {number} gid

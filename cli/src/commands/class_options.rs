@@ -31,6 +31,9 @@ impl Options {
         if self.cold_class.is_some_and(|class| class != StorageClass::NONE) && after.is_none() {
             return Err(CliError::Usage("--cold-class needs --after, such as --after 7d".to_owned()));
         }
+        if self.strict && self.class == Some(StorageClass::NONE) {
+            return Err(CliError::Usage("--strict needs a class other than none".to_owned()));
+        }
         Ok(())
     }
 
@@ -43,7 +46,7 @@ impl Options {
         let mut policy = attr.classes.unwrap_or_default();
         if let Some(class) = self.class {
             policy.class = class.0;
-            policy.is_strict = self.strict && class != StorageClass::NONE;
+            policy.is_strict = self.strict;
         }
         if let Some(class) = self.cold_class {
             policy.cold_class = class.0;

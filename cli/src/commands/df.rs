@@ -81,7 +81,8 @@ pub async fn run(context: &Context, args: Args) -> Result {
             };
 
             let uses = report.map_or_else(String::new, |report| uses_table(&report, size));
-            let tables = [quota, classes_table(&classes, size), uses, storage::forms_table(&forms, size)];
+            let tables =
+                [quota, classes_table(&classes, size), uses, storage::forms_table(&forms, false, size)];
             context.output.text(&(table(&headings, &[row]) + &tables.concat()))
         })
         .await

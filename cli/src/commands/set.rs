@@ -54,7 +54,8 @@ pub struct Args {
     /// Move data to a tier of `dfs tier ls`; `off`: bring it back
     #[arg(long, value_name = "NAME")]
     tier: Option<String>,
-    /// With --cold-class, --erasure or --tier: only once a file has not been modified for so long, such as 7d
+    /// With --cold-class, --erasure or --tier: only once a file has not been modified for so long, such as 7d.
+    /// With --cold-class or --count-reads, nor read
     #[arg(
         long,
         value_name = "TIME",

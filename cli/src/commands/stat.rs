@@ -134,7 +134,7 @@ fn storage_text(attr: &Attr, report: &StorageReport) -> String {
         text += &format!("Policy: tier {name}{}{local}\n", after(policy.after_s));
     }
     if attr.kind() == Kind::File {
-        text += &storage::forms_table(&report.forms, |bytes| bytes.to_string());
+        text += &storage::forms_table(&report.forms, classes.class != 0, |bytes| bytes.to_string());
     }
     text
 }

@@ -35,9 +35,9 @@ pub async fn report(remote: &Remote, ino: InodeNo) -> FsResult<StorageReport> {
     }
 }
 
-/// Empty if there are only replicas without a class.
-pub fn forms_table(forms: &[FormUsage], size: impl Fn(u64) -> String) -> String {
-    if forms.iter().all(|usage| usage.form.is_none() && usage.class == 0) {
+/// Empty if there are only replicas without a class, unless a policy `asks_for_class`.
+pub fn forms_table(forms: &[FormUsage], asks_for_class: bool, size: impl Fn(u64) -> String) -> String {
+    if forms.iter().all(|usage| usage.form.is_none() && usage.class == 0 && !asks_for_class) {
         return String::new();
     }
     let rows: Vec<_> = forms

@@ -83,14 +83,10 @@ fn is_old(atime: Timestamp, now: Timestamp) -> bool {
 impl Client {
     /// Whether a file open for reading has an access time that is a day old and stays so until a read reaches
     /// this client. A caller that serves reads itself must pass the next one on. Otherwise a file that is
-    /// read every day would look unused. The same holds for a read that its storage policy counts.
+    /// read every day would look unused.
     #[must_use]
     pub fn wants_a_read(&self, file: &OpenFile) -> bool {
         let inner = &self.inner;
-        if file.flags.read && inner.cache.attr(file.ino).is_some_and(|(attr, _)| inner.must_note_read(&attr))
-        {
-            return true;
-        }
         if inner.config.noatime
             || !file.flags.read
             || !file.ino.is_live()
@@ -101,6 +97,13 @@ impl Client {
         let attr = inner.cache.attr(file.ino).filter(|(attr, _)| attr.flags & FLAG_NOATIME == 0);
         let atime = attr.and_then(|(attr, _)| inner.overlaid(attr).atime);
         atime.is_some_and(|atime| is_old(atime, inner.master.now()))
+    }
+
+    /// The same for a read that the file's storage policy counts, whatever the options about access times.
+    #[must_use]
+    pub fn policy_wants_a_read(&self, file: &OpenFile) -> bool {
+        file.flags.read
+            && self.inner.cache.attr(file.ino).is_some_and(|(attr, _)| self.inner.must_note_read(&attr))
     }
 
     /// Whether the next read through a file may update its access time. Only then does a caller have to check

@@ -20,6 +20,9 @@ use std::time::Duration;
 /// How long after an election the daemons are expected to attach.
 const ARRIVAL_TIME: Duration = Duration::from_millis(NODE_SUSPECT_MS);
 
+/// How long removed data may take to leave a full class.
+const EVICTION_TIME: Duration = Duration::from_secs(30);
+
 /// Chooses daemons for the chunks that are to be allocated. Keep the result until that is applied.
 pub(crate) async fn place(
     manager: &ChunkManager,
@@ -46,10 +49,13 @@ pub(crate) async fn place(
         }
 
         match in_class() {
-            Some(own) => candidates = own,
-            None if alloc.is_strict => return Err(class_is_full(manager, class)),
+            Some(own) => {
+                manager.classes.note_space(class, manager.now());
+                candidates = own;
+            }
+            None if alloc.is_strict => return Err(class_is_full(manager, class, replicas, quorum)),
             None => {
-                manager.classes.note_full(class, manager.now());
+                manager.classes.note_full(class, replicas, manager.now());
                 alloc.class = 0;
             }
         }
@@ -84,15 +90,19 @@ pub(crate) async fn place(
     manager.nodes.begin_replicas(chosen).ok_or_else(drained)
 }
 
-/// The error for a strict policy. The write waits if a daemon may return, or removed data may leave the class.
-fn class_is_full(manager: &ChunkManager, class: StorageClass) -> FsError {
-    manager.classes.note_full(class, manager.now());
+/// The error for a strict policy. The write waits for absent daemons, and for a while for removed data to leave the
+/// class. Only the final error makes a client drop what it buffers.
+fn class_is_full(manager: &ChunkManager, class: StorageClass, replicas: usize, quorum: usize) -> FsError {
+    let full_for = manager.classes.note_full(class, replicas, manager.now());
     manager.scanner.request_scan();
 
-    let own = manager.nodes.candidates_in(class, ByteLen(0));
-    let may_help = own.iter().any(|one| !one.is_open() && !one.draining)
-        || manager.leader.master.tree().trash_bytes > 0
-        || manager.space.is_freeing(manager.now());
+    let mut own = manager.nodes.candidates_in(class, ByteLen(0));
+    own.retain(|one| !one.draining);
+    let open = own.iter().filter(|one| one.is_open()).count();
+    let has_removed_data =
+        manager.leader.master.tree().trash_bytes > 0 || manager.space.is_freeing(manager.now());
+    let may_help = open < quorum.min(own.len()) || (has_removed_data && full_for < EVICTION_TIME);
+
     let code = if may_help { ErrorCode::ErrorNoNodes } else { ErrorCode::ErrorNoSpace };
     FsError::new(code, format!("class {class} lacks space on enough hosts, and the policy is strict"))
 }

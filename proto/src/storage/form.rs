@@ -146,6 +146,7 @@ impl StorageReport {
         self.pending_bytes += more.pending_bytes;
         self.shared_bytes += more.shared_bytes;
         self.tiers = more.tiers;
+        self.classes = more.classes;
         self.delay = more.delay;
     }
 

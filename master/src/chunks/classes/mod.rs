@@ -8,6 +8,7 @@ mod policy;
 mod run;
 pub(crate) mod space;
 
+pub use plan::Width;
 pub use policy::check_policy;
 pub use run::ClassCheck;
 
@@ -26,26 +27,68 @@ const FULL_FOR: Duration = Duration::from_secs(60);
 /// The most replicas that wait for the job. The next full report of their daemon finds the others.
 const SUSPECTS_MAX: usize = 1 << 20;
 
+/// When data has not fit into a class, since boot.
+struct Shortage {
+    /// Since a client last got a chunk there.
+    first: Duration,
+    last: Duration,
+    /// The most replicas or fragments of such data.
+    width: usize,
+}
+
 /// Its locks are leaf locks.
 #[derive(Default)]
 pub struct Classes {
-    /// When data last did not fit, since boot.
-    full_at: Mutex<BTreeMap<StorageClass, Duration>>,
+    shortages: Mutex<BTreeMap<StorageClass, Shortage>>,
     /// Replicas that may be on the wrong kind of disk, with the class of that disk.
     suspects: Mutex<BTreeSet<(ChunkId, StorageClass)>>,
 }
 
 impl Classes {
-    pub fn note_full(&self, class: StorageClass, now: Duration) {
-        let mut full_at = self.full_at.lock();
-        full_at.retain(|_, at| now < *at + FULL_FOR);
-        if full_at.insert(class, now).is_none() {
+    /// Returns for how long the class has had no space.
+    pub fn note_full(&self, class: StorageClass, width: usize, now: Duration) -> Duration {
+        let mut shortages = self.shortages.lock();
+        shortages.retain(|_, shortage| now < shortage.last + FULL_FOR);
+        let shortage = shortages.entry(class).or_insert_with(|| {
             tracing::warn!(%class, "a storage class lacks space on enough hosts");
+            Shortage { first: now, last: now, width }
+        });
+
+        shortage.last = now;
+        shortage.width = shortage.width.max(width);
+        now.saturating_sub(shortage.first)
+    }
+
+    /// A client has got a chunk in the class.
+    pub fn note_space(&self, class: StorageClass, now: Duration) {
+        if let Some(shortage) = self.shortages.lock().get_mut(&class) {
+            shortage.first = now;
         }
     }
 
     pub fn full(&self, now: Duration) -> BTreeSet<StorageClass> {
-        self.full_at.lock().iter().filter(|(_, at)| now < **at + FULL_FOR).map(|(class, _)| *class).collect()
+        let shortages = self.shortages.lock();
+        shortages
+            .iter()
+            .filter(|(_, shortage)| now < shortage.last + FULL_FOR)
+            .map(|(class, _)| *class)
+            .collect()
+    }
+
+    /// Takes the class from a chunk that only daemons outside it can spread further. `own`, `all`: the open daemons
+    /// of its class and of the cluster.
+    pub fn check_spread(&self, chunk: ChunkId, holders: &[Holder], own: Width, all: Width) {
+        let needed = all.needed_for(holders.len());
+        if !own.covers(needed) && !Width::of(holders.iter().map(|holder| &holder.domain)).covers(needed) {
+            self.suspect(chunk, StorageClass::NONE);
+        }
+    }
+
+    fn suspect(&self, chunk: ChunkId, disk: StorageClass) {
+        let mut suspects = self.suspects.lock();
+        if suspects.len() < SUSPECTS_MAX {
+            suspects.insert((chunk, disk));
+        }
     }
 
     /// Takes a reported replica. `chunk`: None while it is being built.
@@ -55,11 +98,7 @@ impl Classes {
         if is_only_fenced || chunk.is_some_and(|chunk| !is_misplaced(chunk, StorageClass(found.class))) {
             return;
         }
-
-        let mut suspects = self.suspects.lock();
-        if suspects.len() < SUSPECTS_MAX {
-            suspects.insert((ChunkId(found.chunk), StorageClass(found.class)));
-        }
+        self.suspect(ChunkId(found.chunk), StorageClass(found.class));
     }
 }
 
@@ -81,7 +120,8 @@ pub fn candidates_for_copy(
     plan::spreads(&own, &manager.nodes.candidates(), replicas).then_some(own)
 }
 
-/// The same for a chunk that a client will fill. A strict policy takes the last bytes, and only needs a quorum.
+/// The same for a chunk that a client will fill. A strict policy takes the last bytes. While daemons of
+/// its class are absent, it only needs a quorum.
 pub fn candidates_for_appends(
     manager: &ChunkManager,
     (class, is_strict): (StorageClass, bool),
@@ -96,11 +136,13 @@ pub fn candidates_for_appends(
     if plan::spreads(&own, &all, replicas) {
         return Some(own);
     }
-    (is_strict && plan::spreads(&own, &all, quorum)).then(|| plan::one_on_each_host(own))
+
+    let lacks_daemons = || !plan::spreads(&manager.nodes.candidates_in(class, ByteLen(0)), &all, replicas);
+    (is_strict && lacks_daemons() && plan::spreads(&own, &all, quorum)).then(|| plan::one_on_each_host(own))
 }
 
 /// The daemons for a new replica or fragment of a chunk with a class. One that `lacks_replica` may leave its
-/// class, because its safety comes first. `others`: the good holders of all replicas or fragments.
+/// class, because its safety comes first. `others`: the holders that cannot take it, of all replicas or fragments.
 pub fn candidates_for_repair(
     manager: &ChunkManager,
     chunk: &ChunkState,
@@ -117,13 +159,26 @@ pub fn candidates_for_repair(
     if plan::takes_replica(&own, &all, others, least) { own } else { all }
 }
 
+/// Whether data has lately not fit into a class, and still would not.
+pub fn lacks_space(manager: &ChunkManager, class: StorageClass) -> bool {
+    let is_recent = |shortage: &&Shortage| manager.now() < shortage.last + FULL_FOR;
+    let width = manager.classes.shortages.lock().get(&class).filter(is_recent).map(|shortage| shortage.width);
+    let capacity = ByteLen(manager.leader.chunk_size);
+    width.is_some_and(|width| {
+        candidates_for_appends(manager, (class, false), capacity, (width, width)).is_none()
+    })
+}
+
 /// A warning for each class that lacks space.
 pub fn warnings(manager: &ChunkManager) -> Vec<String> {
     let warning = |class| {
-        format!(
-            "class {class} lacks space on enough hosts: its data stays on other disks, and writes with a strict \
-             policy fail"
-        )
+        let cause = if manager.nodes.classes().contains_key(&class) {
+            format!("class {class} lacks space on enough hosts")
+        } else {
+            format!("a policy names class {class}, which no disk has")
+        };
+        format!("{cause}: its data stays on other disks, and writes with a strict policy fail")
     };
-    manager.classes.full(manager.now()).into_iter().map(warning).collect()
+    let full = manager.classes.full(manager.now());
+    full.into_iter().filter(|class| lacks_space(manager, *class)).map(warning).collect()
 }

@@ -1,6 +1,7 @@
-//! Whether the daemons of a class suffice. A class never weakens the spread over hosts.
+//! Whether the daemons of a class suffice. A class never weakens the spread over hosts, and never lets data
+//! depend on one rack that need not.
 
-use crate::chunks::placement::{Candidate, Holder, crowding};
+use crate::chunks::placement::{Candidate, Domain, Holder, crowding};
 use dfs_proto::ByteLen;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -8,16 +9,43 @@ use std::collections::BTreeSet;
 /// A small class spills over when only this part of it is free.
 const MARGIN_SHARE: u64 = 16;
 
-/// How many daemons and hosts take data, each up to `most`.
-fn width(candidates: &[Candidate], most: usize) -> (usize, usize) {
-    let open = || candidates.iter().filter(|one| one.is_open());
-    let hosts: BTreeSet<_> = open().map(|one| &one.domain.host).collect();
-    (open().count().min(most), hosts.len().min(most))
+/// How many daemons, hosts and racks there are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Width {
+    pub daemons: usize,
+    pub hosts: usize,
+    pub racks: usize,
 }
 
-/// Whether `own` can put so many replicas on as many daemons and hosts as `all` can.
+impl Width {
+    pub fn of<'d>(domains: impl Iterator<Item = &'d Domain> + Clone) -> Self {
+        let hosts: BTreeSet<_> = domains.clone().map(|domain| &domain.host).collect();
+        let racks: BTreeSet<_> = domains.clone().map(|domain| &domain.rack).collect();
+        Self { daemons: domains.count(), hosts: hosts.len(), racks: racks.len() }
+    }
+
+    /// Of those that take data.
+    pub fn of_open(candidates: &[Candidate]) -> Self {
+        Self::of(candidates.iter().filter(|one| one.is_open()).map(|one| &one.domain))
+    }
+
+    /// What so many replicas or fragments need of it.
+    pub fn needed_for(self, count: usize) -> Self {
+        Self {
+            daemons: self.daemons.min(count),
+            hosts: self.hosts.min(count),
+            racks: self.racks.min(count).min(2),
+        }
+    }
+
+    pub const fn covers(self, other: Self) -> bool {
+        self.daemons >= other.daemons && self.hosts >= other.hosts && self.racks >= other.racks
+    }
+}
+
+/// Whether `own` can spread so many replicas as well as `all` can.
 pub fn spreads(own: &[Candidate], all: &[Candidate], replicas: usize) -> bool {
-    !own.is_empty() && width(own, replicas) == width(all, replicas)
+    !own.is_empty() && Width::of_open(own).covers(Width::of_open(all).needed_for(replicas))
 }
 
 /// Whether a chunk that begins on a daemon will hardly find its class full.
@@ -27,7 +55,7 @@ pub fn has_margin(candidate: &Candidate, capacity: ByteLen) -> bool {
 
 /// The emptiest open daemon of each host, unless all are on one.
 pub fn one_on_each_host(mut own: Vec<Candidate>) -> Vec<Candidate> {
-    if width(&own, 2).1 < 2 {
+    if Width::of_open(&own).hosts < 2 {
         return own;
     }
 
@@ -37,14 +65,16 @@ pub fn one_on_each_host(mut own: Vec<Candidate>) -> Vec<Candidate> {
     own
 }
 
-/// Whether `own` has a daemon for one more replica that shares its host with no more `others` than the best of
-/// `all` does.
+/// Whether `own` has a daemon for one more replica that is as far from `others` as the best of `all`.
 pub fn takes_replica(own: &[Candidate], all: &[Candidate], others: &[&Holder], least: ByteLen) -> bool {
     let best = |candidates: &[Candidate]| {
         let takes = |one: &&Candidate| {
             one.is_open() && one.free >= least && others.iter().all(|other| other.node != one.node)
         };
-        let neighbours = |one: &Candidate| crowding(&one.domain, others.iter().map(|other| &other.domain)).0;
+        let neighbours = |one: &Candidate| {
+            let (in_host, in_rack) = crowding(&one.domain, others.iter().map(|other| &other.domain));
+            (in_host, in_rack == others.len())
+        };
         candidates.iter().filter(takes).map(neighbours).min()
     };
     best(own).is_some() && best(own) == best(all)
@@ -69,6 +99,10 @@ mod tests {
         assert!(spreads(&daemons(&[10, 11, 20]), &all, 2));
         assert!(spreads(&daemons(&[10, 11, 20]), &all[..3], 3), "the cluster has no more");
         assert!(!spreads(&[], &[], 3));
+
+        let mut racked = all;
+        racked[4].domain.rack = "other".to_owned();
+        assert!(!spreads(&racked[1..4], &racked, 3) && spreads(&racked[2..], &racked, 3));
         assert_eq!(one_on_each_host(daemons(&[10, 11, 20])).len(), 2);
     }
 

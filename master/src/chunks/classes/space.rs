@@ -44,7 +44,7 @@ pub fn limit_stats(manager: &ChunkManager, attr: &Attr, stats: &mut FsStats) {
     let Some(policy) = attr.classes.filter(|policy| policy.hot() != StorageClass::NONE) else { return };
     let replicas = if attr.replicas == 0 { manager.leader.replicas } else { attr.replicas };
     let space = of(manager, policy.hot(), replicas);
-    let spills = space.free_bytes == 0 || manager.classes.full(manager.now()).contains(&policy.hot());
+    let spills = space.free_bytes == 0 || super::lacks_space(manager, policy.hot());
     if spills && !policy.is_strict {
         return;
     }

@@ -231,7 +231,7 @@ async fn collect_extents(
 }
 
 /// Chooses the daemons for all replicas or fragments: a conversion never creates a chunk that needs repair
-/// (I16). Only a compaction spills over to another class.
+/// (I16). One that would change only the class waits for space there, and any other spills over.
 fn place(
     manager: &ChunkManager,
     spec: &ChunkSpec<'_>,
@@ -253,8 +253,11 @@ fn place(
 
     let (class, mut candidates) =
         rewrite::candidates_preferring(manager, spec, storage.class, ByteLen(length), needed);
-    if class != storage.class && !is_compaction {
-        manager.classes.note_full(storage.class, manager.now());
+    let keeps_form = |chunk: &ChunkState| {
+        chunk.form() == target && !manager.conversions.queue().damaged.contains(&ChunkId(chunk.chunk))
+    };
+    if class != storage.class && !is_compaction && spec.sources.iter().all(keeps_form) {
+        manager.classes.note_full(storage.class, needed, manager.now());
         return Err(ConvertError::FullClass(storage.class));
     }
 

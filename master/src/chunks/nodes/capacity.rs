@@ -1,12 +1,12 @@
 //! The chunk daemons' free space, and the candidates for new replicas.
 
 use super::{Node, Nodes, load};
-use crate::chunks::placement::{Candidate, Health};
+use crate::chunks::placement::{Candidate, Domain, Health};
 use dfs_proto::limits::OPERATION_MS;
 use dfs_proto::storage::StorageClass;
 use dfs_proto::v1::{self, Heartbeat};
 use dfs_proto::{ByteLen, NodeId};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Space of all daemons that are not dead, in bytes.
@@ -45,12 +45,12 @@ impl Nodes {
         table.nodes.values().filter_map(candidate).collect()
     }
 
-    /// The classes that disks have, each with its hosts.
-    pub fn classes(&self) -> BTreeMap<StorageClass, BTreeSet<String>> {
-        let mut classes = BTreeMap::<_, BTreeSet<_>>::new();
-        for node in self.table().nodes.values() {
+    /// The classes that disks have, each with its daemons.
+    pub fn classes(&self) -> BTreeMap<StorageClass, BTreeMap<NodeId, Domain>> {
+        let mut classes = BTreeMap::<_, BTreeMap<_, _>>::new();
+        for (id, node) in &self.table().nodes {
             for dir in node.heartbeat.iter().flat_map(|beat| &beat.dirs).filter(|dir| dir.class != 0) {
-                classes.entry(StorageClass(dir.class)).or_default().insert(node.row.host.clone());
+                classes.entry(StorageClass(dir.class)).or_default().insert(*id, node.domain());
             }
         }
         classes

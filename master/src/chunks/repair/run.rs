@@ -259,14 +259,23 @@ fn candidates_in_class(
     let mut others: Vec<&Holder> = Vec::new();
     for one in stripe.map_or(std::slice::from_ref(member), |stripe| &stripe.members) {
         let stays = |holder: &&Holder| {
-            holder.health != Health::Dead && !holder.draining && !one.faults.contains_key(&holder.node)
+            let may_rebuild = one.faults.get(&holder.node).is_some_and(|fault| !fault.rebuild_failed);
+            holder.health != Health::Dead && !holder.draining && !may_rebuild
         };
         others.extend(one.holders.iter().filter(stays));
     }
 
+    Some(classes::candidates_for_repair(
+        manager,
+        &member.state,
+        &others,
+        lacks_replica(manager, stripe, member),
+    ))
+}
+
+fn lacks_replica(manager: &ChunkManager, stripe: Option<&Stripe>, member: &Member) -> bool {
     let urgency = subject(manager, stripe, member, &[]).replicas().urgency();
-    let lacks_replica = matches!(urgency, Some(Urgency::UnderReplicated(_) | Urgency::Kept(_)));
-    Some(classes::candidates_for_repair(manager, &member.state, &others, lacks_replica))
+    matches!(urgency, Some(Urgency::UnderReplicated(_) | Urgency::Kept(_)))
 }
 
 fn plan(
@@ -368,6 +377,11 @@ pub async fn copy(
 ) -> Result<(), OrderError> {
     let id = ChunkId(chunk.chunk);
     let (source_nodes, addresses) = manager.nodes.addresses(sources);
+    let stripe = Stripe::of(manager, chunk);
+    // A copy for a seal is needed too.
+    let is_strict = chunk.class != 0
+        && chunk.phase() == Phase::Sealed
+        && !lacks_replica(manager, stripe.as_ref(), &Member::of(manager, chunk.clone()));
     let op = order::Op::Copy(v1::CopyOrder {
         chunk: chunk.chunk,
         epoch: chunk.epoch,
@@ -378,7 +392,8 @@ pub async fn copy(
         bytes_per_second: limit,
         anew: rebuild,
         class: chunk.class,
-        origin: Stripe::of(manager, chunk).map(|stripe| stripe.locator(manager)),
+        is_strict,
+        origin: stripe.map(|stripe| stripe.locator(manager)),
     });
 
     // A decode reads as much as the whole chunk has.

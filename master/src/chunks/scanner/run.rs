@@ -3,6 +3,7 @@
 
 use super::dead_daemons::DeadDaemons;
 use super::plan::{ScanSummary, count, count_stripe, count_without_source, needs_another};
+use crate::chunks::classes::Width;
 use crate::chunks::compact::Compactions;
 use crate::chunks::dead_bytes::CutChunks;
 use crate::chunks::manager::ChunkManager;
@@ -152,6 +153,9 @@ impl ChunkScanner {
         let classes: BTreeSet<_> = page.iter().map(ChunkState::storage_class).collect();
         let in_classes: Vec<_> =
             classes.iter().map(|class| manager.nodes.candidates_in(*class, ByteLen(0))).collect();
+        let widths: BTreeMap<_, _> =
+            classes.iter().copied().zip(in_classes.iter().map(|own| Width::of_open(own))).collect();
+        let cluster_width = Width::of_open(&candidates);
         let targets: BTreeMap<_, _> =
             classes.into_iter().zip(in_classes.iter().map(|own| MoveTargets::new(own))).collect();
 
@@ -191,7 +195,18 @@ impl ChunkScanner {
 
             let is_sealed = chunk.phase() == Phase::Sealed;
             if is_sealed && is_needed {
-                if let Some(stripe) = Stripe::of(manager, chunk) {
+                let stripe = Stripe::of(manager, chunk);
+                if chunk.class != 0 {
+                    let holders = match &stripe {
+                        Some(stripe) => {
+                            stripe.members.iter().flat_map(|member| member.holders.clone()).collect()
+                        }
+                        None => manager.nodes.holders(chunk),
+                    };
+                    manager.classes.check_spread(id, &holders, widths[&chunk.storage_class()], cluster_width);
+                }
+
+                if let Some(stripe) = stripe {
                     count_stripe(&mut scan.summary, &manager.nodes, &stripe);
                     repair::consider_stripe(manager, &stripe, targets);
                 } else if !repair::consider_state(manager, chunk, targets) && chunk.live > 0 {

@@ -206,12 +206,12 @@ impl<'c> Confinement<'c> {
                 | hold::Op::TakeLease(v1::TakeLease { ino, .. }) => {
                     return self.check_usable(InodeNo(*ino));
                 }
-                // These only give up what the session holds.
+                // These only give up what the session holds, or name no inode.
                 hold::Op::Close(_)
                 | hold::Op::ReleaseLocks(_)
                 | hold::Op::CancelLock(_)
+                | hold::Op::TakeRate(_)
                 | hold::Op::SealChunk(_) => false,
-                hold::Op::TakeRate(_) => false,
             },
             _ => false,
         };

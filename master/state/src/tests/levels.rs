@@ -136,3 +136,11 @@ fn an_audited_storage_policy_needs_level_6() {
     assert!(feature_level::check(FeatureLevel::V5, &audited).is_err());
     assert_eq!(feature_level::check(FeatureLevel::V6, &audited), Ok(()));
 }
+
+#[test]
+fn a_storage_class_needs_level_8() {
+    let set = v1::SetAttr { ino: ROOT, classes: Some(v1::ClassPolicy::default()), ..Default::default() };
+    let command = started_at(FeatureLevel::V7).command(&root(), mutation::Op::SetAttr(set));
+    assert!(feature_level::check(FeatureLevel::V7, &command).is_err());
+    assert_eq!(feature_level::check(FeatureLevel::V8, &command), Ok(()));
+}

@@ -61,6 +61,7 @@ pub(super) fn drop_parts(s: &mut ApplyContext<'_>, chunk: &ChunkState) -> OpResu
 
 /// Applies the erasure, tier and class policy of a setattr. A policy for a tier that does not exist has no effect.
 pub(crate) fn set_policy(s: &mut ApplyContext<'_>, attr: &mut Attr, op: &SetAttr) -> OpResult<()> {
+    let counted_reads = attr.read_interval_s().is_some();
     if let Some(policy) = op.erasure {
         if !policy.form().is_valid() {
             return refused(ErrorCode::ErrorInvalid, CODES);
@@ -83,6 +84,11 @@ pub(crate) fn set_policy(s: &mut ApplyContext<'_>, attr: &mut Attr, op: &SetAttr
     }
     if let Some(policy) = op.classes {
         attr.classes = (policy != ClassPolicy::default()).then_some(policy);
+    }
+
+    // Nothing says when the file was last read.
+    if !counted_reads && attr.read_interval_s().is_some() {
+        attr.read_s = u32::try_from(s.now.seconds).unwrap_or(u32::MAX);
     }
     s.cluster.uses_forms |= attr.erasure.is_some() || attr.tier.is_some() || attr.classes.is_some();
     Ok(())

@@ -71,11 +71,11 @@ impl MountState {
                 // Before it is asked what it wants: with O_NOATIME that is nothing.
                 let (handle, open_mode) = self.opened(Arc::clone(&open), flags, caller).await;
                 let is_cached = !open_mode.contains(FopenFlags::FOPEN_DIRECT_IO);
-                if is_cached
-                    && !truncates
-                    && self.client.wants_a_read(&open)
-                    && self.may_update_atimes(caller.thread)
-                {
+                let wants_a_read = || {
+                    self.client.policy_wants_a_read(&open)
+                        || (self.client.wants_a_read(&open) && self.may_update_atimes(caller.thread))
+                };
+                if is_cached && !truncates && wants_a_read() {
                     // The mount does not see reads from the page cache. Nearly every reader begins with the
                     // first page. After a truncation the kernel drops it, and a read of it waits for this reply.
                     self.cache.invalidate_page_range(ino, &(0..1)).await;
