@@ -1,5 +1,6 @@
 """File systems of their own, for data directories."""
 
+import contextlib
 import fcntl
 import os
 import struct
@@ -23,3 +24,13 @@ def kill_disk(directory):
     descriptor = os.open(directory, os.O_RDONLY)
     fcntl.ioctl(descriptor, EXT4_IOC_SHUTDOWN, struct.pack("I", WITHOUT_FLUSH))
     os.close(descriptor)
+
+
+@contextlib.contextmanager
+def frozen(directory):
+    """Every write to the disk waits."""
+    run("fsfreeze", "--freeze", directory)
+    try:
+        yield
+    finally:
+        run("fsfreeze", "--unfreeze", directory)

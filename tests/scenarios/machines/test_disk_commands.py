@@ -42,8 +42,8 @@ class Machine:
         self.catalog.check(f"disk {command}", shape_of([value]))
         return value
 
-    def add(self, disk):
-        self.disk("add", "--settings", self.cluster.config(DAEMON), disk)
+    def add(self, disk, *options):
+        self.disk("add", "--settings", self.cluster.config(DAEMON), disk, *options)
         self.wait_for_state(disk, "in use")
 
     def refuses_to_add(self, disk, cause):
@@ -89,7 +89,7 @@ def writing(directory):
 
 
 @pytest.mark.needs("mkfs.ext4")
-def test_a_disk_is_added_and_a_dead_one_replaced_under_a_writer(sandbox):
+def test_a_disk_is_added_a_dead_one_replaced_and_the_class_changed_under_a_writer(sandbox):
     machine = Machine(sandbox, chunkds=3)
     first, dead, added = (mount_disk(machine.cluster.data(name)) for name in ("first", "dead", "added"))
     cluster = machine.up(first, dead)
@@ -98,7 +98,8 @@ def test_a_disk_is_added_and_a_dead_one_replaced_under_a_writer(sandbox):
     assert list(dead.glob("chunks/*/*.chunk"))
 
     with writing(cluster.mount()):
-        machine.add(added)
+        machine.add(added, "--class", "hdd")
+        assert machine.listed()[str(added)]["class"] == "hdd"
         kill_disk(dead)
         cluster.dfs("fsck", "--deep", check=False)
         cluster.wait_for("it has failed", lambda: samples.put("g") and machine.listed()[str(dead)]["errors"])
@@ -109,6 +110,12 @@ def test_a_disk_is_added_and_a_dead_one_replaced_under_a_writer(sandbox):
         machine.add(memory_disk(dead, "400m"))
         machine.wait_healthy()
 
+        for disk in (added, cluster.data("chunkd-2"), cluster.data("chunkd-3")):
+            machine.disk("set", disk, "--class", "ssd")
+        cluster.dfs("set", "-r", "--class", "ssd", "/")
+
+    cluster.dfs("set", "--wait", "/")
+    assert [row["class"] for row in cluster.json("du", "--by", "class", "/")] == ["ssd"]
     cluster.fsck(60)
     assert cluster.processes[DAEMON].pid == pid
     cluster.restart(DAEMON)

@@ -1,4 +1,4 @@
-"""A master whose machine fails in part: nobody can connect to it, or its data directory is full or removed."""
+"""A master whose machine fails in part: nobody can connect to it, or its data directory is frozen, full or removed."""
 
 import itertools
 import os
@@ -8,9 +8,10 @@ import time
 import pytest
 
 from harness.basics import run
+from harness.calls import write_synced
 from harness.loopback import Cluster
 
-from .disks import mount_disk
+from .disks import frozen, mount_disk
 from .firewall import drop_packets
 
 # Five rounds of call backs, and the pause before them.
@@ -52,6 +53,23 @@ def test_a_leader_keeps_its_place_if_no_master_takes_new_connections(sandbox):
     drop_packets("tcp dport 7101-7103 tcp flags == syn")
     time.sleep(RESIGNATION_SECONDS + 15)
     assert "resigns" not in cluster.log(leader)
+
+
+def test_writes_go_on_while_the_disk_of_the_leader_is_frozen(sandbox):
+    cluster = Cluster(sandbox, 3, 3)
+    for master in cluster.masters:
+        cluster.configure(master, {"data": mount_disk(cluster.data(f"disk-of-{master}")) / "master"})
+    place = cluster.up().mount()
+    cluster.wait_replicated()
+    write_synced(place / "before", b"data")
+
+    leader = cluster.leader()
+    with frozen(cluster.data(f"disk-of-{leader}")):
+        write_synced(place / "during", b"data")
+        assert cluster.leader() != leader
+
+    cluster.wait_replicated()
+    assert cluster.dfs("cat", "/before", "/during").stdout == "datadata"
 
 
 def test_the_only_master_takes_no_changes_without_its_directory_and_can_be_rescued(sandbox):
