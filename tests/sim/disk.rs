@@ -233,6 +233,10 @@ impl SimDisk {
         self.names.lock().live.iter().any(|(path, content)| like(path, &content.lock().live))
     }
 
+    pub fn paths(&self) -> Vec<PathBuf> {
+        self.names.lock().live.keys().cloned().collect()
+    }
+
     /// The bytes of the files of this name in any directory.
     pub fn named(&self, name: &str) -> Vec<Vec<u8>> {
         let names = self.names.lock();

@@ -95,7 +95,7 @@ pub fn run(seed: u64) -> Result<Report, Violation> {
 }
 
 /// Without a cache, so that every read reaches the daemons.
-async fn client(env: &Env) -> Result<Client, Violation> {
+pub async fn client(env: &Env) -> Result<Client, Violation> {
     let config = ClientConfig {
         connect_timeout: Duration::from_secs(60),
         read_cache: 0,
@@ -187,7 +187,7 @@ async fn work(env: &Env, master: &Arc<SimStorage>, seed: u64) -> Result<Workload
 }
 
 /// Polls until nothing is left.
-async fn await_empty(
+pub async fn await_empty(
     what: &str,
     left: impl AsyncFn() -> Result<Vec<String>, Violation>,
 ) -> Result<(), Violation> {

@@ -14,6 +14,7 @@ mod bandwidth;
 mod bucket;
 mod checkers;
 mod chunks;
+mod classes;
 mod clones;
 mod cold_queries;
 mod contention;
@@ -26,9 +27,11 @@ mod ghost;
 mod group;
 mod history;
 mod idle;
+mod limits;
 mod linear;
 mod mirrors;
 mod mishaps;
+mod operator;
 mod outages;
 mod pages;
 mod permissions;
@@ -65,6 +68,8 @@ const SNAPSHOT_SEEDS: Count = Count { full: 60, short: 1 };
 const ENCRYPTED_SNAPSHOT_SEEDS: Count = Count { full: 20, short: 1 };
 const FORM_SEEDS: Count = Count { full: 950, short: 5 };
 const ENCRYPTED_FORM_SEEDS: Count = Count { full: 50, short: 1 };
+const CLASS_SEEDS: Count = Count { full: 500, short: 4 };
+const LIMIT_SEEDS: Count = Count { full: 10, short: 1 };
 const CLONE_SEEDS: Count = Count { full: 500, short: 4 };
 const HISTORIES: Count = Count { full: 100, short: 6 };
 /// About one seed in five takes a delegated lock. Seed 13 does.
@@ -136,6 +141,10 @@ enum Scenario {
     AutomaticBackup,
     /// Every fault, while data changes between replicas, erasure codes and a tier.
     Forms,
+    /// Every fault, while disks are managed and data changes between their classes.
+    Classes,
+    /// An identity has a rate limit.
+    Limits,
     /// A site is cloned, and both use one bucket.
     Clones,
     /// Two clients compete for a file, a lock or a directory.
@@ -163,7 +172,7 @@ enum Scenario {
 }
 
 impl Scenario {
-    const ALL: [Self; 30] = [
+    const ALL: [Self; 32] = [
         Self::World,
         Self::Late,
         Self::Shared,
@@ -182,6 +191,8 @@ impl Scenario {
         Self::Backup,
         Self::AutomaticBackup,
         Self::Forms,
+        Self::Classes,
+        Self::Limits,
         Self::Clones,
         Self::Contention,
         Self::ColdQueries,
@@ -217,6 +228,8 @@ impl Scenario {
             Self::Backup => mishaps::backup(seed),
             Self::AutomaticBackup => mishaps::automatic_backup(seed),
             Self::Forms => forms::run(seed),
+            Self::Classes => classes::run(seed),
+            Self::Limits => limits::run(seed),
             Self::Clones => clones::run(seed),
             Self::Contention => contention::run(seed),
             Self::ColdQueries => cold_queries::run(seed),
@@ -240,6 +253,8 @@ impl Scenario {
             Self::Ranges => "parallel_writes_to_one_file_are_linearizable",
             Self::Failovers | Self::Late => "defects_are_noticed",
             Self::Forms => "data_keeps_its_protection_in_every_form",
+            Self::Classes => "data_reaches_its_class_while_disks_come_and_go",
+            Self::Limits => "a_rate_limit_holds_and_delays_no_recall",
             Self::Clones => "a_clone_and_its_original_spare_each_others_objects",
             Self::Power => "what_was_synced_survives_power_cuts",
             Self::Masters => "files_survive_wiped_and_throttled_masters",
@@ -343,6 +358,17 @@ fn data_keeps_its_protection_in_every_form() {
         seeds::chosen(FORM_SEEDS),
         forms::must().chain(faults::everything().filter(|_| !seeds::is_short())),
     );
+}
+
+#[test]
+fn data_reaches_its_class_while_disks_come_and_go() {
+    let faults = faults::everything().filter(|_| !seeds::is_short());
+    seeds::covering(Scenario::Classes, seeds::chosen(CLASS_SEEDS), classes::MUST.into_iter().chain(faults));
+}
+
+#[test]
+fn a_rate_limit_holds_and_delays_no_recall() {
+    seeds::all(Scenario::Limits, seeds::chosen_from(encryption::FIRST_SEED, LIMIT_SEEDS));
 }
 
 #[test]

@@ -147,6 +147,16 @@ pub fn start_cluster_of(
     session_ttl: Duration,
     chunkds: u64,
 ) -> Cluster {
+    start_cluster_with(sim, seed, session_ttl, chunkds, |_| ())
+}
+
+pub fn start_cluster_with(
+    sim: &mut turmoil::Sim<'_>,
+    seed: u64,
+    session_ttl: Duration,
+    chunkds: u64,
+    adjust: fn(&mut dfs_chunkd::Config),
+) -> Cluster {
     let masters: Vec<_> =
         (1..=MASTERS).map(|id| start_master(sim, id, seed, session_ttl, &addresses())).collect();
     // In two of five worlds, some or all masters trust their state store, as with fjall.
@@ -158,7 +168,7 @@ pub fn start_cluster_of(
     masters.iter().take(durable).for_each(|master| master.storage.make_durable());
 
     let known = [addresses(), vec![format!("{}:{MASTER_PORT}", ghost::HOST)]].concat();
-    let machines = (1..=chunkds).map(|id| start_chunkd(sim, id, seed, &known)).collect();
+    let machines = (1..=chunkds).map(|id| start_chunkd_with(sim, id, seed, &known, adjust)).collect();
     let greeted = Arc::new(AtomicU64::new(0));
     ghost::start(sim, seed, MASTER_PORT, Arc::clone(&greeted));
     encryption::start_operator(sim, seed);
@@ -330,7 +340,14 @@ pub fn start_chunkd_with(
             };
             adjust(&mut config);
 
-            let _daemon = dfs_chunkd::Daemon::start(env, config).await?;
+            let data = config.data.clone();
+            let mut daemon = dfs_chunkd::Daemon::start(env, config).await?;
+            if data.len() > 1 {
+                loop {
+                    tokio::time::sleep(Duration::from_secs(1)).await;
+                    daemon.add_marked_disks(&data).await;
+                }
+            }
             std::future::pending::<()>().await;
             Ok(())
         }
