@@ -66,6 +66,13 @@ def verify_history(cluster):
     ] == [(6, 1 << 40)]
 
 
+def verify_classes_and_limits(cluster):
+    [file] = cluster.json("stat", "/classes/file")
+    assert (file["class"], [form["class"] for form in file["forms"]]) == ("ssd", ["ssd"]), file
+    limits = {(row["identity"], row["uid"], row["ops_per_s"]) for row in json.loads(cluster.as_admin("limit", "ls", "--json"))}
+    assert limits == {("returned", None, 100_000), (None, 4242, 3)}
+
+
 def start_history(cluster, tree):
     """After the upgrade, the counters include old files, and a snapshot can be taken."""
     # The fixtures from level 4 on have turned the trash off, and the others get the default.
@@ -201,6 +208,8 @@ def verify(cluster, tree):
         assert cluster.dfs("versions", "cat", "/moves/arrived/inside/file", 1).stdout == "moved"
         assert re.search(r"returned +machine .*/homes/returned", cluster.as_admin("access", "ls"))
         stored_buckets.verify_shared(cluster)
+    if "./classes" in tree:
+        verify_classes_and_limits(cluster)
     if "./owners" in tree:
         assert [(one["uid"], one["used_bytes"]) for one in cluster.json("quota", "ls", "/owners")] == [(5, 5)]
     for name, (_, form) in FORMS.items() if "./forms" in tree else []:
