@@ -59,11 +59,12 @@ class Installed(Dfs):
         # The machines share a disk, so a client could open the daemons' files.
         self.environment["DFS_CLIENT__LOCAL_READS"] = "false"
 
-    def model_disks(self, count: int, bytes_per_second: float) -> None:
-        """Restarts each chunk daemon with this many disks of a limited speed."""
+    def model_disks(self, count: int, bytes_per_second: float, first: float | None = None) -> None:
+        """Restarts each chunk daemon with this many disks of a limited speed. The first may have another."""
         library = self.site.directory / "disk-rate.so"
         run("cc", "-O2", "-shared", "-fPIC", "-o", library, ROOT / "tests/harness/disk-rate.c")
         model = {"LD_PRELOAD": str(library), "DISK_BYTES_PER_SECOND": str(bytes_per_second)}
+        model["FIRST_DISK_BYTES_PER_SECOND"] = str(first or bytes_per_second)
 
         for daemon in self.chunkds.values():
             daemon.terminate()

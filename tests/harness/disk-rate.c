@@ -1,6 +1,7 @@
 /* A preloaded model of disks that transfer DISK_BYTES_PER_SECOND each, in order of arrival.
  * A write joins its disk's queue, a sync waits for its file's writes, and no read finds a cache.
- * A file below a directory named disk-N is on disk N, and any other on disk 0. */
+ * A file below a directory named disk-N is on disk N, and any other on disk 0.
+ * FIRST_DISK_BYTES_PER_SECOND gives disk 0 another rate. */
 #define _GNU_SOURCE
 #include <errno.h>
 #include <pthread.h>
@@ -37,9 +38,11 @@ static unsigned disk_of(int fd) {
 
 /* Returns when the transfer will end. */
 static double enqueue(int fd, ssize_t bytes) {
-    double *idle = &idle_at[disk_of(fd)], begin = now();
+    unsigned disk = disk_of(fd);
+    const char *first = disk == 0 ? getenv("FIRST_DISK_BYTES_PER_SECOND") : NULL;
+    double *idle = &idle_at[disk], begin = now();
     pthread_mutex_lock(&lock);
-    double end = *idle = (*idle > begin ? *idle : begin) + bytes / atof(getenv("DISK_BYTES_PER_SECOND"));
+    double end = *idle = (*idle > begin ? *idle : begin) + bytes / atof(first ? first : getenv("DISK_BYTES_PER_SECOND"));
     pthread_mutex_unlock(&lock);
     return end;
 }
