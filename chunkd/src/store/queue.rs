@@ -97,10 +97,10 @@ impl Drop for RunnerGuard<'_> {
 
 impl Chunk {
     /// Adds a job. Gives it back when the chunk has left the store.
-    pub(super) fn add(self: &Arc<Self>, job: Job) -> Result<(), Job> {
+    pub(super) fn add(self: &Arc<Self>, job: Job) -> Result<(), Box<Job>> {
         let mut jobs = self.jobs.lock();
         if jobs.gone {
-            return Err(job);
+            return Err(Box::new(job));
         }
         jobs.waiting.push_back(job);
         if !std::mem::replace(&mut jobs.running, true) {
@@ -242,8 +242,13 @@ impl Chunk {
         }
     }
 
-    /// The wait holds up only this chunk, and ends before its writer takes the disk for a stalled one.
+    /// The wait holds up only this chunk, and ends before its writer takes the disk for a stalled one. A
+    /// command of the leader does not wait for all batches before it.
     async fn await_turn(&self, records: &[NewRecord], bytes: u64, syncs: bool) -> Option<Turn> {
+        if self.jobs.lock().waiting.iter().any(|job| matches!(job, Job::Order { .. })) {
+            return None;
+        }
+
         let held = self.held();
         let unsynced = if syncs { held.length.saturating_sub(held.synced) } else { 0 };
         let request =
@@ -302,7 +307,7 @@ impl StoreContext {
             );
             match chunk.add(job) {
                 Ok(()) => return,
-                Err(back) => job = back,
+                Err(back) => job = *back,
             }
         }
     }

@@ -74,6 +74,7 @@ pub fn payload(seed: u64, length: usize) -> Bytes {
 pub fn append(chunk: u64, offset: u64, payload: Bytes, forward: &[&Daemon]) -> v1::AppendRequest {
     v1::AppendRequest {
         class: 0,
+        is_strict: false,
         trace: None,
         node: 0,
         forward_nodes: Vec::new(),

@@ -2,7 +2,8 @@
 //!
 //! A disk serves its queue in order, so the identity with the most requests in flight would get most of it. An
 //! identity that has had more than another active one may therefore have only a *window* in flight, which follows
-//! what the disk does quickly. It is never stopped, so the disk does not idle. A lone identity never waits.
+//! what the disk does quickly. It stops only while the other keeps a slow disk busy, so the disk does not idle. A
+//! lone identity never waits.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -20,7 +21,7 @@ const WINDOW_MAX: u64 = 256 << 20;
 /// A shorter request counts as this long, for its seek.
 const COST_MIN: u64 = 128 << 10;
 /// An identity that is further behind cannot claim the rest.
-const LAG_MAX: u64 = 256 << 20;
+const LAG_MAX: u64 = 32 << 20;
 /// An identity is active for this long after a request. After that, it begins level with the others.
 const ACTIVE_FOR: Duration = Duration::from_secs(5);
 
@@ -62,8 +63,11 @@ impl Accounts {
 
     fn must_wait(&self, identity: u64) -> bool {
         let Some(own) = self.all.get(&identity) else { return false };
-        own.in_flight >= self.window.max(WINDOW_MIN)
-            && self.all.values().any(|other| other.served + WINDOW_MIN < own.served)
+        let fills_window = own.in_flight >= self.window.max(WINDOW_MIN);
+        let fills_disk = |other: &Account| self.window < WINDOW_MIN && other.in_flight > WINDOW_MIN;
+
+        let mut behind = self.all.values().filter(|other| other.served + WINDOW_MIN < own.served);
+        behind.any(|other| fills_window || fills_disk(other))
     }
 
     /// A quick request widens the window, up to twice what is in use. A slow one halves it.
@@ -193,6 +197,27 @@ mod tests {
         let counts = completed([16, 1, 4], 20).await;
         assert!(counts.iter().all(|count| *count > alone * 3 / 10), "{counts:?}");
         assert!(counts.iter().sum::<u64>() >= alone, "{counts:?} of {alone}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_identity_that_is_behind_gets_a_slow_disk_while_it_fills_it() {
+        let shares = Arc::new(Shares::default());
+        let begin = async |identity| {
+            let request = Request { identity, bytes: 1 << 20, awaited_bytes: 1 << 20 };
+            shares.await_turn(request, Duration::from_secs(4)).await
+        };
+        let first = begin(1).await;
+        for _ in 0..8 {
+            let _slow = begin(2).await;
+            tokio::time::sleep(SLOW).await;
+        }
+
+        let second = begin(1).await;
+        assert!(shares.accounts.lock().must_wait(2));
+        tokio::time::sleep(SLOW).await;
+        drop(first);
+        assert!(!shares.accounts.lock().must_wait(2));
+        drop(second);
     }
 
     #[tokio::test(start_paused = true)]
