@@ -56,6 +56,7 @@ impl DiskStates {
 
         for (dir, file) in files {
             let Some(former) = file.own.filter(|own| own != dir) else { continue };
+            states.version += 1;
             states.set_class(dir, file.states.class_of(&former));
             states.draining.remove(dir);
             states.draining.extend(file.states.draining.contains(&former).then(|| dir.clone()));
@@ -135,6 +136,6 @@ mod tests {
         for (path, text) in paths.iter().rev().zip(texts) {
             std::fs::write(path.join(FILE), text).unwrap();
         }
-        assert_eq!(DiskStates::read(&RealDisk, &paths), states_of(&paths[1]));
+        assert_eq!(DiskStates::read(&RealDisk, &paths), DiskStates { version: 3, ..states_of(&paths[1]) });
     }
 }

@@ -90,7 +90,12 @@ impl Chunk {
             return Err(self.error(ErrorCode::ErrorInvalid, format_args!("a record of {length} bytes")));
         }
 
-        if let Some(cause) = state.no_space.as_ref().filter(|_| offset > state.length) {
+        let is_current =
+            state.phase == Phase::Absent || (state.phase == Phase::Open && record.epoch == state.epoch);
+        if let Some(cause) = &state.no_space
+            && is_current
+            && offset > state.length
+        {
             return Err(cause.clone());
         }
         if state.phase == Phase::Absent {

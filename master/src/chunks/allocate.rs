@@ -50,7 +50,7 @@ pub(crate) async fn place(
 
         match in_class() {
             Some(own) => {
-                manager.classes.note_space(class, manager.now());
+                manager.classes.note_space(class);
                 candidates = own;
             }
             None if alloc.is_strict => return Err(class_is_full(manager, class, replicas, quorum)),
@@ -93,7 +93,8 @@ pub(crate) async fn place(
 /// The error for a strict policy. The write waits for absent daemons, and for a while for removed data to leave the
 /// class. Only the final error makes a client drop what it buffers.
 fn class_is_full(manager: &ChunkManager, class: StorageClass, replicas: usize, quorum: usize) -> FsError {
-    let full_for = manager.classes.note_full(class, replicas, manager.now());
+    manager.classes.note_full(class, replicas, manager.now());
+    let full_for = manager.classes.note_refusal(class, manager.now());
     manager.scanner.request_scan();
 
     let mut own = manager.nodes.candidates_in(class, ByteLen(0));
@@ -101,7 +102,12 @@ fn class_is_full(manager: &ChunkManager, class: StorageClass, replicas: usize, q
     let open = own.iter().filter(|one| one.is_open()).count();
     let has_removed_data =
         manager.leader.master.tree().trash_bytes > 0 || manager.space.is_freeing(manager.now());
-    let may_help = open < quorum.min(own.len()) || (has_removed_data && full_for < EVICTION_TIME);
+    let least = min_free_space(ByteLen(manager.leader.chunk_size));
+    let may_return =
+        |one: &Candidate| !one.is_open() && one.free >= least && manager.nodes.may_return(one.node);
+    let may_help = open < quorum.min(own.len())
+        || own.iter().any(may_return)
+        || (has_removed_data && full_for < EVICTION_TIME);
 
     let code = if may_help { ErrorCode::ErrorNoNodes } else { ErrorCode::ErrorNoSpace };
     FsError::new(code, format!("class {class} lacks space on enough hosts, and the policy is strict"))

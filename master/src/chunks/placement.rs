@@ -96,6 +96,10 @@ impl Candidate {
     }
 }
 
+/// Above this fill, in thousandths, a daemon gets no replica merely to spread a chunk over more hosts or
+/// racks.
+pub const NEARLY_FULL: u64 = 950;
+
 /// How full something is, in thousandths; without any space it is full.
 #[must_use]
 pub fn fill(free: ByteLen, total: ByteLen) -> u64 {

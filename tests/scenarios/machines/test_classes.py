@@ -3,6 +3,7 @@
 import contextlib
 import errno
 import os
+import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor, wait
 
@@ -20,14 +21,14 @@ QUICK = {"chunk_size": "1MiB", "compact_after_s": 1}
 class Site(Cluster):
     """Each daemon has an `hdd`, and the first `fast` have an `ssd` of 32 MiB too."""
 
-    def __init__(self, sandbox, chunkds=3, fast=3, settings=QUICK):
+    def __init__(self, sandbox, chunkds=3, fast=3, settings=QUICK, racks=None):
         super().__init__(sandbox, chunkds=chunkds, settings=settings)
         self.disks = {"ssd": [], "hdd": []}
         for number, name in enumerate(self.chunkds):
             own = {"hdd": memory_disk(self.data(f"{name}-hdd"), "400m")}
             if number < fast:
                 own["ssd"] = memory_disk(self.data(f"{name}-ssd"), "32m")
-            self.configure(name, {"data": list(own.values()), "reserve": "1MiB"})
+            self.configure(name, {"data": list(own.values()), "reserve": "1MiB"} | ({"rack": racks[number]} if racks else {}))
             for kind, disk in own.items():
                 self.disks[kind].append(disk)
 
@@ -139,6 +140,20 @@ def test_filling_a_strict_class_uses_no_other_disk_and_takes_no_daemon_out(sandb
     for disk in site.disks["ssd"]:
         site.dfs("disk", "set", disk, "--class", "none")
     site.wait_shown("a policy names class ssd, which no disk has")
+
+
+def test_a_strict_write_waits_for_the_only_daemon_of_its_class_in_a_rack(sandbox):
+    site = Site(sandbox, chunkds=4, racks="aabb")
+    site.dfs("set", "--class", "ssd", "--strict", "/fast")
+    site.kill("chunkd-3")
+    site.wait_shown("suspect")
+
+    with subprocess.Popen(["dd", "if=/dev/zero", f"of={site.top}/fast/file", "bs=1M", "count=1", "conv=fsync"]) as writer:
+        # Longer than a client bears a lack of space.
+        time.sleep(7)
+        site.start("chunkd-3")
+    assert (writer.returncode, read_file(site.top / "fast/file")) == (0, bytes(MIB))
+    assert site.found_on("fast/file") == {"ssd"}
 
 
 def test_data_becomes_cold_only_when_nothing_reads_it(sandbox):

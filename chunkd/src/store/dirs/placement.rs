@@ -40,7 +40,8 @@ impl Dirs {
     /// another class only if none of this class can take the file.
     ///
     /// # Errors
-    /// ERROR_IO when every directory has failed; ERROR_NO_SPACE instead of leaving a strict class.
+    /// ERROR_IO when every directory has failed; ERROR_NO_SPACE or ERROR_UNAVAILABLE instead of leaving
+    /// a strict class.
     pub fn place_in(&self, wanted: WantedClass, least: u64, bytes: u64) -> FsResult<Arc<DataDir>> {
         let class = wanted.class;
         let mut placements = self.placements.lock();
@@ -49,12 +50,16 @@ impl Dirs {
         let mut open = self.open();
 
         let needed = if class == StorageClass::NONE { self.ample_room(&open, bytes) } else { least };
-        let suits = |dir: &Arc<DataDir>| dir.class() == class && moves(dir) && self.room(dir) >= needed;
-        let suitable: Vec<_> = open.iter().filter(|dir| suits(dir)).cloned().collect();
+        let fits = |dir: &Arc<DataDir>| dir.class() == class && self.room(dir) >= needed;
+        let suitable: Vec<_> = open.iter().filter(|dir| fits(dir) && moves(dir)).cloned().collect();
         if !suitable.is_empty() {
             open = suitable;
         } else if wanted.is_strict && class != StorageClass::NONE {
-            return Err(FsError::new(ErrorCode::ErrorNoSpace, format!("no disk of class {class} has space")));
+            return Err(if open.iter().any(fits) {
+                FsError::new(ErrorCode::ErrorUnavailable, format!("the disks of class {class} have stalled"))
+            } else {
+                FsError::new(ErrorCode::ErrorNoSpace, format!("no disk of class {class} has space"))
+            });
         }
 
         let ample = self.ample_room(&open, bytes);

@@ -14,7 +14,7 @@ pub use run::ClassCheck;
 
 use super::manager::ChunkManager;
 use super::placement::{Candidate, Holder, min_free_space};
-use dfs_proto::limits::RECORD_MAX;
+use dfs_proto::limits::{FULL_MS, RECORD_MAX};
 use dfs_proto::storage::StorageClass;
 use dfs_proto::v1::{ChunkFound, ChunkState};
 use dfs_proto::{ByteLen, ChunkId, Epoch};
@@ -29,8 +29,8 @@ const SUSPECTS_MAX: usize = 1 << 20;
 
 /// When data has not fit into a class, since boot.
 struct Shortage {
-    /// Since a client last got a chunk there.
-    first: Duration,
+    /// The first and the last refusal of a strict write, in an unbroken series.
+    refused: Option<(Duration, Duration)>,
     last: Duration,
     /// The most replicas or fragments of such data.
     width: usize,
@@ -45,24 +45,33 @@ pub struct Classes {
 }
 
 impl Classes {
-    /// Returns for how long the class has had no space.
-    pub fn note_full(&self, class: StorageClass, width: usize, now: Duration) -> Duration {
+    pub fn note_full(&self, class: StorageClass, width: usize, now: Duration) {
         let mut shortages = self.shortages.lock();
         shortages.retain(|_, shortage| now < shortage.last + FULL_FOR);
         let shortage = shortages.entry(class).or_insert_with(|| {
             tracing::warn!(%class, "a storage class lacks space on enough hosts");
-            Shortage { first: now, last: now, width }
+            Shortage { refused: None, last: now, width }
         });
 
         shortage.last = now;
         shortage.width = shortage.width.max(width);
-        now.saturating_sub(shortage.first)
+    }
+
+    /// Follows [`Self::note_full`] for a strict write. Returns for how long such writes have been refused.
+    pub fn note_refusal(&self, class: StorageClass, now: Duration) -> Duration {
+        let mut shortages = self.shortages.lock();
+        let Some(shortage) = shortages.get_mut(&class) else { return Duration::ZERO };
+        let series = shortage.refused.filter(|(_, last)| now < *last + Duration::from_millis(FULL_MS));
+        let first = series.map_or(now, |(first, _)| first);
+
+        shortage.refused = Some((first, now));
+        now.saturating_sub(first)
     }
 
     /// A client has got a chunk in the class.
-    pub fn note_space(&self, class: StorageClass, now: Duration) {
+    pub fn note_space(&self, class: StorageClass) {
         if let Some(shortage) = self.shortages.lock().get_mut(&class) {
-            shortage.first = now;
+            shortage.refused = None;
         }
     }
 
@@ -75,10 +84,10 @@ impl Classes {
             .collect()
     }
 
-    /// Takes the class from a chunk that only daemons outside it can spread further. `own`, `all`: the open daemons
-    /// of its class and of the cluster.
-    pub fn check_spread(&self, chunk: ChunkId, holders: &[Holder], own: Width, all: Width) {
-        let needed = all.needed_for(holders.len());
+    /// Takes the class from a chunk that only daemons outside it can spread further. `wanted`: its replicas or
+    /// fragments. `own`, `all`: the daemons with room, of its class and of the cluster.
+    pub fn check_spread(&self, chunk: ChunkId, holders: &[Holder], wanted: usize, own: Width, all: Width) {
+        let needed = all.needed_for(holders.len().min(wanted));
         if !own.covers(needed) && !Width::of(holders.iter().map(|holder| &holder.domain)).covers(needed) {
             self.suspect(chunk, StorageClass::NONE);
         }
@@ -181,4 +190,24 @@ pub fn warnings(manager: &ChunkManager) -> Vec<String> {
     };
     let full = manager.classes.full(manager.now());
     full.into_iter().filter(|class| lacks_space(manager, *class)).map(warning).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_unbroken_series_of_strict_refusals_uses_up_the_wait_for_the_trash() {
+        let classes = Classes::default();
+        let class = StorageClass(1);
+        let refuse = |seconds| {
+            classes.note_full(class, 3, Duration::from_secs(seconds));
+            classes.note_refusal(class, Duration::from_secs(seconds)).as_secs()
+        };
+
+        classes.note_full(class, 3, Duration::ZERO);
+        assert_eq!([40, 42, 44, 60, 61].map(refuse), [0, 2, 4, 0, 1]);
+        classes.note_space(class);
+        assert_eq!(refuse(62), 0);
+    }
 }

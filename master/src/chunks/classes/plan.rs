@@ -1,7 +1,7 @@
 //! Whether the daemons of a class suffice. A class never weakens the spread over hosts, and never lets data
 //! depend on one rack that need not.
 
-use crate::chunks::placement::{Candidate, Domain, Holder, crowding};
+use crate::chunks::placement::{Candidate, Domain, Holder, NEARLY_FULL, crowding};
 use dfs_proto::ByteLen;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -27,6 +27,13 @@ impl Width {
     /// Of those that take data.
     pub fn of_open(candidates: &[Candidate]) -> Self {
         Self::of(candidates.iter().filter(|one| one.is_open()).map(|one| &one.domain))
+    }
+
+    /// Of those to which repair would move a replica to spread its chunk.
+    pub fn of_roomy(candidates: &[Candidate]) -> Self {
+        Self::of(
+            candidates.iter().filter(|one| one.is_open() && one.fill() < NEARLY_FULL).map(|one| &one.domain),
+        )
     }
 
     /// What so many replicas or fragments need of it.

@@ -72,6 +72,13 @@ impl Nodes {
         taking.peek().is_some() && taking.filter(|node| !is_full(node)).count() < quorum
     }
 
+    /// Whether a daemon was seen so recently that it may return before a writer gives up.
+    pub fn may_return(&self, node: NodeId) -> bool {
+        let now = self.clock.boot();
+        let gone = Duration::from_millis(OPERATION_MS);
+        self.table().nodes.get(&node).is_some_and(|node| now.saturating_sub(node.seen) < gone)
+    }
+
     /// Adjusts a daemon's free space, until its next heartbeat, for bytes that it is about to store or
     /// delete. Otherwise all decisions between two heartbeats would choose the same emptiest daemon and
     /// overfill it.

@@ -16,7 +16,7 @@
 //! `run.rs` carries out the decisions.
 
 use super::forecast::Forecast;
-use crate::chunks::placement::{Candidate, Domain, Health, Holder, NoPlace, Placement};
+use crate::chunks::placement::{Candidate, Domain, Health, Holder, NEARLY_FULL, NoPlace, Placement};
 use dfs_proto::limits::{RECORD_MAX, REPLICAS_MAX};
 use dfs_proto::v1::ChunkState;
 use dfs_proto::{ByteLen, NodeId};
@@ -29,10 +29,6 @@ pub(super) const UNEVEN: u64 = 100;
 /// A move leaves its target emptier than its source was by more than this, in thousandths. It allows for
 /// record headers, which a chunk's length omits.
 const GAIN_MIN: u64 = UNEVEN / 4;
-
-/// Above this fill, in thousandths, a daemon gets no replica merely to spread a chunk over more hosts or
-/// racks.
-const NEARLY_FULL: u64 = 950;
 
 /// A known fault of a listed replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

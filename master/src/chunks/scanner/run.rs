@@ -154,8 +154,8 @@ impl ChunkScanner {
         let in_classes: Vec<_> =
             classes.iter().map(|class| manager.nodes.candidates_in(*class, ByteLen(0))).collect();
         let widths: BTreeMap<_, _> =
-            classes.iter().copied().zip(in_classes.iter().map(|own| Width::of_open(own))).collect();
-        let cluster_width = Width::of_open(&candidates);
+            classes.iter().copied().zip(in_classes.iter().map(|own| Width::of_roomy(own))).collect();
+        let cluster_width = Width::of_roomy(&candidates);
         let targets: BTreeMap<_, _> =
             classes.into_iter().zip(in_classes.iter().map(|own| MoveTargets::new(own))).collect();
 
@@ -203,7 +203,15 @@ impl ChunkScanner {
                         }
                         None => manager.nodes.holders(chunk),
                     };
-                    manager.classes.check_spread(id, &holders, widths[&chunk.storage_class()], cluster_width);
+                    let wanted =
+                        stripe.as_ref().map_or(chunk.wanted_replicas as usize, |stripe| stripe.members.len());
+                    manager.classes.check_spread(
+                        id,
+                        &holders,
+                        wanted,
+                        widths[&chunk.storage_class()],
+                        cluster_width,
+                    );
                 }
 
                 if let Some(stripe) = stripe {
