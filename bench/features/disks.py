@@ -19,6 +19,7 @@ from .common import ratios
 SLOW_MIB = 10
 FAST_MIB = 40
 THREADS = 16
+RAMP_SECONDS = 2
 LIMIT_MIB = 4
 LIMIT_OPS = 200
 SYNCED = {"4KiB": "--rw=write --bs=4k --fsync=1", "1MiB": "--rw=write --bs=1m --fsync=1"}
@@ -32,8 +33,8 @@ def start(sandbox: Sandbox, name: str, disks: int, mib: int, first_mib: int) -> 
 
 
 def rate(directory: Path, options: str, seconds: int, name: str = "file") -> float:
-    """MiB/s of all jobs together, after their first two seconds."""
-    timed = f"--time_based --ramp_time=2 --runtime={seconds} --group_reporting --fallocate=none"
+    """MiB/s of all jobs together, after the ramp time."""
+    timed = f"--time_based --ramp_time={RAMP_SECONDS} --runtime={seconds} --group_reporting --fallocate=none"
     return Shell(ROOT, directory).fio(f"--filename_format={name}.\\$jobnum {timed} {options}")["bw_bytes"] / MIB
 
 
@@ -63,20 +64,20 @@ def measure_shares(busy: Mount, quiet: Mount, seconds: int, rounds: int, file_mi
     for mount, name, jobs, mib in ((busy, "busy", THREADS, file_mib), (quiet, "quiet", 1, THREADS * file_mib)):
         Shell(ROOT, mount.path).fio(f"--filename_format={name}.\\$jobnum --numjobs={jobs} --rw=write --bs=1m --size={mib}m --end_fsync=1")
 
-    yield f"# the share of one stream beside another identity's {THREADS}, on disks of {SLOW_MIB} MiB/s"
-    for mode in ("read", "write"):
-        pairs = []
+    yield f"# one stream beside another identity's {THREADS}, as a share of what three disks of {SLOW_MIB} MiB/s allow"
+    for mode, most in (("read", 3 * SLOW_MIB), ("write", SLOW_MIB)):
+        rates = []
         for _ in range(rounds):
             busy.forget()
             quiet.forget()
-            stream = f"--rw={mode} --bs=1m" + (" --fsync=16" if mode == "write" else "")
+            stream = f"--rw={mode} --bs=1m" + (" --fsync=16 --end_fsync=1" if mode == "write" else "")
             with ThreadPoolExecutor() as pool:
                 other = pool.submit(rate, busy.path, f"{stream} --numjobs={THREADS} --size={file_mib}m", seconds, "busy")
-                own = rate(quiet.path, f"{stream} --size={THREADS * file_mib}m", seconds, "quiet")
-            pairs.append((own, own + other.result()))
-
-        own_rates, totals = zip(*pairs, strict=True)
-        yield f"share_{mode:18} {ratios(own_rates, totals)} of {statistics.median(totals):.1f} MiB/s"
+                # It begins with empty buffers and ends with a sync, so only what the disks have done counts.
+                later = f"--startdelay={RAMP_SECONDS} --ramp_time=0"
+                rates.append(rate(quiet.path, f"{stream} {later} --size={THREADS * file_mib}m", seconds, "quiet"))
+                other.result()
+        yield f"share_{mode:18} {ratios(rates, [most] * rounds)}"
 
 
 def measure_limits(cluster: Installed, mount: Mount, seconds: int, file_mib: int) -> Iterator[str]:
