@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from .part import Outcome, Part, judge
+from .run_queue import RunQueue, runnable_threads
 
 # Seconds between SIGTERM and SIGKILL: a scenario unmounts and stops its daemons meanwhile.
 GRACE = 60
@@ -101,29 +102,32 @@ class Running:
         return outcome
 
 
-def fits(part: Part, running: list[Running], processors: int) -> bool:
+def fits(part: Part, running: list[Running], processors: int, *, is_overloaded: bool = False) -> bool:
     """Background parts have the same budget once more: they take only what the others leave."""
     loads = [other.part.load for other in running if other.part.background == part.background]
-    return not loads or sum(loads) + part.load <= processors
+    return not loads or (not is_overloaded and sum(loads) + part.load <= processors)
 
 
 def run(parts: Iterable[Part], processors: int, finished: Callable[[Outcome], None]) -> None:
     """Starts each part, in order, as soon as it fits. An exception or a signal stops those that run, and waits for their clean-up."""
     waiting = list(parts)
     running: list[Running] = []
+    queue = RunQueue()
     try:
         while waiting or running:
             for part in list(waiting):
                 if part.unavailable:
                     waiting.remove(part)
                     finished(Outcome(part.name, skips=[part.unavailable]))
-                elif fits(part, running, processors):
+                elif fits(part, running, processors, is_overloaded=queue.is_long()):
                     waiting.remove(part)
+                    queue.add_part()
                     try:
                         running.append(Running(part))
                     except OSError as error:
                         finished(Outcome(part.name, failed=1, cause=str(error)))
             time.sleep(0.05)
+            queue.sample(runnable_threads())
 
             foreground_runs = any(not one.part.background for one in running)
             for one in list(running):

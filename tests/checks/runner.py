@@ -185,6 +185,11 @@ class Timings(unittest.TestCase):
             names.sort(key=lambda name: loads.start_order(name, loads.load_of(name, full=False)))
             self.assertEqual(names, ["bytes/stress", "new", "waits", "mount/takeover", "works"])
 
+    def test_an_overloaded_machine_runs_one_part_after_the_other(self):
+        with tempfile.TemporaryDirectory() as folder, mock.patch.object(scheduler.RunQueue, "is_long", return_value=True):
+            parts = [shell("mkdir alone && sleep 0.5 && rmdir alone", cwd=folder) for _ in range(3)]
+            self.assertTrue(run(*parts)[0])
+
     def test_only_parts_that_pass_are_recorded(self):
         outcomes = [Outcome("passes", 4, 2, passed=1), Outcome("fails", 1, 1, failed=1), Outcome("build", 9, 9)]
         with tempfile.NamedTemporaryFile("w") as file:
