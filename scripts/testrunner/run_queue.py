@@ -3,29 +3,41 @@
 The recorded loads are too low on a slower machine. More parts would end no sooner there, and would miss their timers.
 """
 
+import contextlib
 import os
+import time
 from pathlib import Path
 
-# Runnable threads for each processor. Background parts count too.
-THREADS_MAX = 6
+# Runnable threads for each processor.
+THREADS_MAX = 8
 # What a part is taken to add until the samples show it.
 THREADS_OF_PART = 2
-# The weight of a sample. The scheduler takes twenty in a second.
-WEIGHT = 0.01
+SAMPLE_SECONDS = 0.25
+SAMPLE_WEIGHT = 0.05
 
 
 def runnable_threads() -> int:
-    return int(Path("/proc/loadavg").read_text().split()[3].partition("/")[0])
+    """Those of the whole machine, without the background parts, which delay nothing."""
+    count = int(Path("/proc/loadavg").read_text().split()[3].partition("/")[0])
+    for pid in filter(str.isdecimal, os.listdir("/proc")):
+        # It may end meanwhile.
+        with contextlib.suppress(OSError):
+            if os.sched_getscheduler(int(pid)) == os.SCHED_IDLE:
+                count -= sum(stat.read_bytes().rpartition(b") ")[2].startswith(b"R") for stat in Path("/proc", pid).glob("task/*/stat"))
+    return count
 
 
 class RunQueue:
-    """A moving average of the whole machine's runnable threads."""
+    """A moving average of the runnable threads."""
 
     def __init__(self) -> None:
         self.length = 0.0
+        self.sampled_at = time.monotonic()
 
-    def sample(self, threads: int) -> None:
-        self.length += WEIGHT * (threads - self.length)
+    def sample(self) -> None:
+        if time.monotonic() >= self.sampled_at + SAMPLE_SECONDS:
+            self.sampled_at = time.monotonic()
+            self.length += SAMPLE_WEIGHT * (runnable_threads() - self.length)
 
     def add_part(self) -> None:
         self.length += THREADS_OF_PART

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from .part import Outcome, Part, judge
-from .run_queue import RunQueue, runnable_threads
+from .run_queue import RunQueue
 
 # Seconds between SIGTERM and SIGKILL: a scenario unmounts and stops its daemons meanwhile.
 GRACE = 60
@@ -127,7 +127,7 @@ def run(parts: Iterable[Part], processors: int, finished: Callable[[Outcome], No
                     except OSError as error:
                         finished(Outcome(part.name, failed=1, cause=str(error)))
             time.sleep(0.05)
-            queue.sample(runnable_threads())
+            queue.sample()
 
             foreground_runs = any(not one.part.background for one in running)
             for one in list(running):
