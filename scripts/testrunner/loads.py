@@ -23,6 +23,7 @@ RESERVED: dict[str, float] = {
     "cluster/set": 0.5,
     "compatibility/rolling_upgrade": 1,
     "defaults/read_cache": 1,
+    "faults/gateways": 1,
     "faults/outages": 0.5,
     "faults/programs": 0.5,
     "masters/slow_follower": 1,

@@ -37,6 +37,7 @@ class Race:
         self.won = []
         self.claims = 0
         self.steps = Counter()
+        self.mount_pause = 0.2
         self.ended = threading.Event()
 
     def put(self, s3, key="dir/plain", **condition):
@@ -73,13 +74,16 @@ class Race:
                 self.steps[name] += 1
             except ClientError as error:
                 assert error.response["Error"]["Code"] in {*LOST_RACES, "503"}, error
+                # On a slow machine, the mount changes the key during every attempt of a gateway.
+                if error.response["Error"]["Code"] == "SlowDown":
+                    self.mount_pause = min(2 * self.mount_pause, 3)
             except BotoCoreError:
                 self.ended.wait(0.2)
 
     def use_mount(self, name, actor):
         rng = random.Random(f"{SEED} {name}")
         steps = [("replace", "state"), *((step, "dir/plain") for step in ("replace", "overwrite", "remove"))]
-        while not self.ended.wait(rng.uniform(0, 0.2)):
+        while not self.ended.wait(rng.uniform(0, self.mount_pause)):
             step, key = rng.choice([*steps, ("claim", f"claim-{self.claims // 3 + 1}")])
             if actor(write_by_mount, step, key, new_body()):
                 self.won.append(key)
