@@ -55,6 +55,11 @@ def copy_files(top, stop):
     os.unlink(top / "removed")
 
 
+def create_file(top, stop):
+    stop()
+    write_file(top / "new", SECRET)
+
+
 def copy_with_xattr(top, stop):
     """As `mv` does from another file system: the xattr comes between the data and the times."""
     stop()

@@ -230,6 +230,24 @@ def test_a_killed_replay_is_continued(cluster, machine):
     assert machine.conflicts() == {}
 
 
+def test_the_data_of_a_refused_create_is_saved_for_its_creator(cluster, machine):
+    # Only its group lets the user in.
+    machine.program(os.chown, cluster.top, 0, 1000)
+    machine.program(os.chmod, cluster.top, 0o770)
+    machine.mount()
+    machine.program(programs.act_as, 1000)
+    name = machine.leave_unstored(MASTER, programs.create_file)
+    machine.crash()
+    # It must not find the create among the requests that it has received.
+    cluster.kill(MASTER)
+    cluster.up()
+
+    machine.program(calls.write_synced, cluster.top / name / "new", b"newer")
+    machine.mount()
+    wait_for("the data is saved", lambda: "conflicting data was saved" in machine.log())
+    assert [path.read_bytes() for path in machine.top.glob(".dfs-conflicts-1000/new.*")] == [SECRET]
+
+
 @pytest.mark.parametrize("is_forgotten", [False, True])
 def test_a_late_replay_keeps_newer_work_and_saves_its_own(cluster, machine, is_forgotten):
     machine.mount()

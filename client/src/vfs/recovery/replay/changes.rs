@@ -124,6 +124,10 @@ impl Replay {
                 self.client.inner.version_not_kept(self.ino(keep.ino), &cause);
             } else if !self.is_in_effect(change, op).await? {
                 self.conflicts += 1;
+                if matches!(op, mutation::Op::Create(_)) {
+                    self.refused_creators
+                        .insert(change.behind.ino, self.client.inner.taken_for(&change.cred));
+                }
                 self.report_refusal(change, op, cause).await?;
             }
         }

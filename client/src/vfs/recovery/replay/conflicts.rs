@@ -14,7 +14,10 @@ impl Replay {
     /// Returns whether the data is safe.
     pub(super) async fn save_data(&self, data: &Data, cause: FsError) -> bool {
         let name = self.backlog.names.get(&data.base.ino).map(|name| (name.parent, name.name.clone()));
-        let origin = self.origin(data.base.ino, name, &data.recipient, cause).await;
+        // The mount did not know the writer of a file that the masters had not yet opened.
+        let creator =
+            self.refused_creators.get(&data.base.ino).filter(|creator| creator.uid == data.base.uid);
+        let origin = self.origin(data.base.ino, name, creator.unwrap_or(&data.recipient), cause).await;
         if data.pieces.is_empty() {
             tracing::error!(path = origin.path, cause = %origin.cause, "attributes in the journal were refused");
             return true;

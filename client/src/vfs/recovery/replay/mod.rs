@@ -25,9 +25,9 @@ use crate::journal::record::EntryId;
 use crate::journal::{Journal, Settings};
 use crate::session::Session;
 use crate::vfs::Client;
-use dfs_proto::v1::{EarlierSession, ErrorCode, mutation};
+use dfs_proto::v1::{Cred, EarlierSession, ErrorCode, mutation};
 use dfs_proto::{FsError, FsResult, InodeNo};
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -114,6 +114,8 @@ struct Replay {
     numbers: Range<u64>,
     /// Files that did not get their data, and so must get no new name or attribute either.
     incomplete: HashSet<u64>,
+    /// Who made the files whose create was refused.
+    refused_creators: HashMap<u64, Cred>,
     /// How many entries could not be applied.
     conflicts: usize,
 }
@@ -127,6 +129,7 @@ impl Replay {
             remembered: Vec::new(),
             numbers: 0..0,
             incomplete: HashSet::new(),
+            refused_creators: HashMap::new(),
             conflicts: 0,
         }
     }
