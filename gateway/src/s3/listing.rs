@@ -108,7 +108,7 @@ impl Store<'_> {
             is_truncated: Some(page.next.is_some()),
             next_marker: page.next.and_then(|key| encoding.key(&key)),
             max_keys: input.max_keys.or(Some(PAGE_MAX)),
-            name: Some(input.bucket),
+            name: Some(xml_text::legal(&input.bucket)),
             encoding_type: input.encoding_type,
             ..Default::default()
         })
@@ -143,7 +143,7 @@ impl Store<'_> {
             next_continuation_token: page.next.map(|key| encode_token(&key)),
             continuation_token: input.continuation_token,
             max_keys: input.max_keys.or(Some(PAGE_MAX)),
-            name: Some(input.bucket),
+            name: Some(xml_text::legal(&input.bucket)),
             encoding_type: input.encoding_type,
             ..Default::default()
         })

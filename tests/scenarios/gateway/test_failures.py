@@ -49,7 +49,12 @@ def test_control_characters_leave_listings_valid(admin, bucket):
 
     (bucket.dir.parent / f"{bucket.name}\x01").mkdir()
     assert admin.signed("GET", "/").status == 200
+    for query in ("", "?list-type=2", "?versions", "?uploads"):
+        assert admin.signed("GET", f"/{bucket.name}%01{query}").status == 200, query
     (bucket.dir.parent / f"{bucket.name}\x01").rmdir()
+
+    for query in ("versions&key-marker=a&version-id-marker=%01", "uploads&key-marker=a&upload-id-marker=%01"):
+        assert admin.signed("GET", f"/{bucket.name}?{query}").status < 500, query
 
 
 def test_a_date_from_windows_is_set_or_refused(admin, ann):

@@ -8,6 +8,7 @@
 
 use super::{Upload, checksums, part_name};
 use crate::files::found;
+use crate::http::xml_text::legal;
 use crate::s3::bucket::{Bucket, Versioning};
 use crate::s3::conditions::Preconditions;
 use crate::s3::errors::{Result, refuse};
@@ -59,8 +60,8 @@ impl Store<'_> {
             e_tag: Some(object.etag()),
             checksum_type: payload::checksum_fields(object.checksum()).checksum_type,
             location: Some(crate::http::encode(key::path(&input.bucket, &input.key)?)),
-            bucket: Some(input.bucket),
-            key: Some(crate::http::xml_text::legal(&input.key)),
+            bucket: Some(legal(&input.bucket)),
+            key: Some(legal(&input.key)),
             ..with_checksum!(object.checksum(), CompleteMultipartUploadOutput, Default::default())
         };
         Ok(S3Response::with_headers(output, headers))

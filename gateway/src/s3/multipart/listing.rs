@@ -1,6 +1,7 @@
 //! The calls with which a client finds its unfinished uploads and their parts, to resume or abort them.
 
 use crate::files::found;
+use crate::http::xml_text::legal;
 use crate::s3::errors::Result;
 use crate::s3::key_walk::Selection;
 use crate::s3::listing::{Encoding, page_size};
@@ -39,8 +40,8 @@ impl Store<'_> {
             next_part_number_marker: parts.last().and_then(|part| part.part_number),
             parts: Some(parts),
             max_parts: limit.try_into().ok(),
-            bucket: Some(input.bucket),
-            key: Some(crate::http::xml_text::legal(&input.key)),
+            bucket: Some(legal(&input.bucket)),
+            key: Some(legal(&input.key)),
             upload_id: Some(input.upload_id),
             owner: Some(self.owner()),
             storage_class: Some(dto::StorageClass::from_static("STANDARD")),
@@ -80,8 +81,8 @@ impl Store<'_> {
             prefix: encoding.unless_empty(prefix),
             delimiter: encoding.unless_empty(delimiter),
             key_marker: encoding.key(after),
-            upload_id_marker: Some(after_id.to_owned()),
-            bucket: Some(input.bucket),
+            upload_id_marker: Some(legal(after_id)),
+            bucket: Some(legal(&input.bucket)),
             encoding_type: input.encoding_type,
             ..Default::default()
         };

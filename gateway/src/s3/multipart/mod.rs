@@ -30,6 +30,7 @@ use super::request::keep_alive::Promise;
 use super::{Store, payload};
 use crate::attributes::Attributes;
 use crate::files::{Draft, found};
+use crate::http::xml_text::legal;
 use crate::sorted_dirs::child;
 use charges::Charges;
 use dfs_client::v1::Timestamp;
@@ -212,8 +213,8 @@ impl Store<'_> {
         let id = self.staging(&bucket.dir).create(&record).await?;
 
         let output = dto::CreateMultipartUploadOutput {
-            bucket: Some(bucket.name),
-            key: Some(crate::http::xml_text::legal(&key)),
+            bucket: Some(legal(&bucket.name)),
+            key: Some(legal(&key)),
             upload_id: Some(id),
             checksum_algorithm,
             checksum_type: record.options.get("x-amz-checksum-type").cloned().map(Into::into),

@@ -1,5 +1,6 @@
 //! Deleting objects. Deleting a key or a version that does not exist succeeds.
 
+use crate::http::xml_text::legal;
 use crate::s3::Store;
 use crate::s3::bucket::Bucket;
 use crate::s3::conditions::Preconditions;
@@ -132,7 +133,8 @@ impl Store<'_> {
         let mut deleted = Vec::new();
         let mut errors = Vec::new();
         for (dto::ObjectIdentifier { key, version_id, .. }, result) in results {
-            let key = Some(crate::http::xml_text::legal(&key));
+            let key = Some(legal(&key));
+            let version_id = version_id.as_deref().map(legal);
             match result.map_err(S3Error::from) {
                 Ok(Deleted { marker }) => deleted.push(dto::DeletedObject {
                     key,

@@ -121,9 +121,9 @@ impl Store<'_> {
             prefix: encoding.key(prefix),
             delimiter: encoding.unless_empty(delimiter),
             key_marker: encoding.key(after),
-            version_id_marker: Some(after_id.to_owned()),
+            version_id_marker: Some(xml_text::legal(after_id)),
             max_keys: input.max_keys.or(Some(PAGE_MAX)),
-            name: Some(input.bucket),
+            name: Some(xml_text::legal(&input.bucket)),
             encoding_type: input.encoding_type,
             ..Default::default()
         };
