@@ -115,8 +115,12 @@ def test_a_master_on_btrfs_outlasts_a_full_disk(sandbox):
     cluster = Cluster(sandbox, 1, 1, {"replicas": 1, "reserve": "64MiB"})
     disk = mount_disk(cluster.data("disk"), "btrfs")
     cluster.configure("master-1", {"data": disk / "master"})
-    place = cluster.up().mount()
+    place = cluster.up().mount(options="soft")
     names = itertools.count()
+
+    # Such a file needs a new block for its next write.
+    [store] = disk.glob("master/state-*/db")
+    assert "inline" not in run("filefrag", "-sv", store).stdout
 
     def change():
         """Whether a few changes are accepted."""

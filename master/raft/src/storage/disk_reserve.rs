@@ -96,6 +96,15 @@ pub fn overwrite_in_place(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Creates a file with one block of zeroes, unless it exists. btrfs would keep a shorter file in its metadata
+/// instead, where no later preallocation reaches, and need a new block when the file grows.
+pub fn create_with_first_block(path: &Path) -> io::Result<()> {
+    match fs::File::create_new(path) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        file => file?.set_len(4096),
+    }
+}
+
 /// The free-space reserve of one data directory.
 pub struct DiskReserve {
     place: Option<Place>,

@@ -10,7 +10,7 @@ use super::long_rows::{self, LongRows};
 use super::redo_journal;
 use crate::state::kv::{Each, EachKey, Key, Skip, Write};
 use crate::state::{Kv, WriteSet};
-use crate::storage::disk_reserve::{DiskReserve, SpaceLevel};
+use crate::storage::disk_reserve::{DiskReserve, SpaceLevel, create_with_first_block};
 use crate::storage::files::{replace_file, sync_dir};
 use dfs_env::Disk;
 use dfs_env::disk::RealDisk;
@@ -274,6 +274,10 @@ impl SledKv {
     }
 
     fn open_generation(&self, generation: u64) -> io::Result<Opened> {
+        let path = self.path(generation).join("db");
+        fs::create_dir_all(self.path(generation))?;
+        create_with_first_block(&path)?;
+
         let config = sled::Config::new()
             .path(self.path(generation))
             .cache_capacity(self.cache_bytes)
@@ -291,7 +295,7 @@ impl SledKv {
 
         let ends = catch_panic(|| Ends::of(&db))?;
         let long_rows = catch_panic(|| LongRows::of(&db).map_err(sled_error))?;
-        let file = fs::OpenOptions::new().write(true).open(self.path(generation).join("db"))?;
+        let file = fs::OpenOptions::new().write(true).open(path)?;
         Ok(Opened { db, file, ends, long_rows, generation })
     }
 
