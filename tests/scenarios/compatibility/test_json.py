@@ -42,7 +42,10 @@ WITHOUT_VALUE |= {"Difference.from", "Difference.ranges", "Difference.ranges.[]"
 WITHOUT_VALUE |= {"ByteRange.offset", "ByteRange.length"}
 # Keys that 0.3.0 did not print. They are compared with the reference only.
 ADDED = {"Top.waits", "Master.release", "Node.release", "Session.release"}
-WITHOUT_VALUE |= {*ADDED, "Top.waits.[]"}
+ADDED |= {"Form.class", "Space.classes", "Usage.class"}
+ADDED |= {f"Stat.{key}" for key in ("class", "strict", "cold_class", "cold_after_s", "count_reads")}
+WITHOUT_VALUE |= {*ADDED, "Top.waits.[]", "Space.classes.[]"}
+WITHOUT_VALUE |= {f"ClassSpace.{key}" for key in ("class", "hosts", "total_bytes", "free_bytes")}
 WITHOUT_VALUE |= {f"ClientWaits.{key}" for key in ("cause", "client", "host", "identity", "session")}
 WITHOUT_VALUE |= {f"ClientWaits.{rate}_per_second" for rate in ("operations", "read_bytes", "written_bytes")}
 WITHOUT_VALUE |= {"ClientWaits.latency_micros"}

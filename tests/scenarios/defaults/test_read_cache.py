@@ -84,9 +84,12 @@ def test_it_holds_a_large_file_until_another_program_needs_the_memory(cluster, c
     top = mount_in(cgroup, cluster, "reader")
     verify(top, source)
 
+    # The cache grows in a thread of its own. If that is late, the first pass evicts a few blocks.
     cold = fetches(cluster, "reader")
     verify(top, source)
-    assert fetches(cluster, "reader") == cold > 0
+    warm = fetches(cluster, "reader")
+    verify(top, source)
+    assert fetches(cluster, "reader") == warm < 1.1 * cold
     assert resident(cluster, "reader") > LARGE
 
     command = [*cgroup.wrapper, sys.executable, "-c", HOG, str(832 * MIB)]
