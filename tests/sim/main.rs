@@ -37,6 +37,7 @@ mod pages;
 mod permissions;
 mod power;
 mod random;
+mod real_clock;
 mod resizes;
 mod scale;
 mod seals;

@@ -15,6 +15,7 @@ pub fn isolated<T: Send>(seed: u64, run: impl FnOnce(u64) -> T + Send) -> T {
     std::thread::scope(|scope| {
         let running = scope.spawn(|| {
             SEEDED.with(|seeded| *seeded.borrow_mut() = Some(SmallRng::seed_from_u64(seed)));
+            crate::real_clock::stop();
             run(seed)
         });
         running.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
