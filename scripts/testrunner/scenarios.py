@@ -38,6 +38,8 @@ FULL_ONLY |= {"benchmarks/others"}
 WORKERS = {"faults/outages": 12, "journal/replay": 5, "journal/safety": 3}
 # In the gate this part has only one test.
 FULL_WORKERS = WORKERS | {"mirror/site_loss": 4}
+# These need minutes of processor time, and get only a share of a slow machine.
+TIMEOUTS = {"commands/large_directory": 2400, "compatibility/stored_data": 2400}
 FULL_TIMEOUTS = {
     "mirror/site_loss": 3600,
     "callers/renames": 3600,
@@ -221,7 +223,7 @@ def full_timeout(name: str) -> float:
 
 def part(name: str, env: dict[str, str], *, full: bool) -> Part:
     files = [str(path) for path in FILES[name]]
-    timeout = full_timeout(name) if full else Part.timeout
+    timeout = full_timeout(name) if full else TIMEOUTS.get(name, Part.timeout)
     load = loads.load_of(name, full=full)
     if is_script(name):
         return Part(name, files, timeout=timeout, load=load, own_network=family(name) == "cluster", env=env)
