@@ -18,6 +18,7 @@ const RETRY: Duration = Duration::from_millis(50);
 /// A leader stops reporting leadership when no majority has responded for this long. The others have elected
 /// another by then.
 const MAJORITY_LOST: Duration = Duration::from_secs(3);
+const CHECK_INTERVAL: Duration = Duration::from_millis(750);
 
 /// The leadership that the rest of the master sees.
 #[derive(Default)]
@@ -75,6 +76,9 @@ pub(super) struct LeadershipWatcher {
 impl LeadershipWatcher {
     pub async fn run(self) {
         let mut metrics = self.raft.server_metrics();
+        let mut reports = self.raft.metrics();
+        // It is counted in checks, so that a pause of the whole process adds only one.
+        let mut stalled_for = Duration::ZERO;
         loop {
             let seen = metrics.borrow_and_update().clone();
             let membership = seen.membership_config.membership();
@@ -95,7 +99,7 @@ impl LeadershipWatcher {
 
             if leads && known.leading && known.term == term {
                 // The membership has changed, or the periodic majority check is due.
-                if self.majority_lost() {
+                if self.majority_lost(stalled_for) {
                     tracing::warn!(term, "no majority of masters answers: this master no longer leads");
                     self.lead.publish(Leadership { leading: false, term, leader: None });
                 }
@@ -121,8 +125,10 @@ impl LeadershipWatcher {
                 self.lead.publish(Leadership { leading: false, term, leader });
             }
 
-            match timeout(MAJORITY_LOST / 4, metrics.changed()).await {
-                Ok(Ok(())) | Err(_) => {}
+            reports.mark_unchanged();
+            match timeout(CHECK_INTERVAL, metrics.changed()).await {
+                Err(_) if matches!(reports.has_changed(), Ok(false)) => stalled_for += CHECK_INTERVAL,
+                Ok(Ok(())) | Err(_) => stalled_for = Duration::ZERO,
                 Ok(Err(_)) => break,
             }
         }
@@ -153,9 +159,11 @@ impl LeadershipWatcher {
         Ok(())
     }
 
-    fn majority_lost(&self) -> bool {
+    /// `stalled_for`: the age of openraft's report. While it waits for a log write, it neither reports nor sends
+    /// heartbeats.
+    fn majority_lost(&self, stalled_for: Duration) -> bool {
         let silent = self.raft.metrics().borrow().millis_since_quorum_ack;
         !self.sole_voter.load(Ordering::Acquire)
-            && silent.is_some_and(|ms| Duration::from_millis(ms) > MAJORITY_LOST)
+            && silent.is_some_and(|ms| Duration::from_millis(ms) + stalled_for > MAJORITY_LOST)
     }
 }

@@ -68,6 +68,10 @@ def test_writes_go_on_while_the_disk_of_the_leader_is_frozen(sandbox):
         write_synced(place / "during", b"data")
         assert cluster.leader() != leader
 
+        # Otherwise it keeps the chunk daemons, and writes stall once they need a new chunk.
+        cluster.wait_logged(leader, "no majority of masters answers")
+        cluster.dfs("put", place / "before", "/copy")
+
     cluster.wait_replicated()
     assert cluster.dfs("cat", "/before", "/during").stdout == "datadata"
 
