@@ -22,7 +22,7 @@ use crate::storage::sim::SimStorage;
 use crate::storage::start_error::StartError;
 use crate::storage::state_store::StateStore;
 use crate::storage::state_store::opening::{self, StoreOptions};
-use crate::storage::state_store::sled_kv::RebuildReason;
+use crate::storage::state_store::sled_trust::RebuildReason;
 use crate::storage::{Storage, identity, join_marker};
 use dfs_env::Env;
 use std::path::Path;

@@ -10,6 +10,7 @@ pub(crate) mod memtable;
 pub mod opening;
 mod redo_journal;
 pub(crate) mod sled_kv;
+pub(crate) mod sled_trust;
 
 use super::checkpoint::{CheckpointData, RowIter};
 use super::raft_meta::{self, AppliedRow, LogId, StoredMembership};

@@ -11,7 +11,8 @@
 use super::export::Rows;
 use super::fjall::{self, FjallKv};
 use super::memtable::Memtable;
-use super::sled_kv::{RebuildReason, SledKv};
+use super::sled_kv::SledKv;
+use super::sled_trust::RebuildReason;
 use super::{StateEngine, StateStore, applied_in};
 use crate::state::{Kv, feature_level, keys};
 use crate::storage::checkpoint::{self, CheckpointData, CheckpointWriter, Checkpoints, PROGRESS_INTERVAL};

@@ -1,21 +1,17 @@
 //! The sled backend: an on-disk copy of the state that can always be rebuilt from a checkpoint and the log.
 //!
-//! sled's flush is not an fdatasync, so nothing relies on it across a power loss. A store is trusted only if
-//! the machine has not rebooted since it was opened, or if it was closed cleanly (flushed, then every file
-//! fsynced). The file `STATE` records this, and which directory `state-N` is current. After a kill sled has
-//! each batch completely or not at all. The last batches may be missing; the log has them.
+//! After a kill sled has each batch completely or not at all. The last batches may be missing; the log has them.
+//! `sled_trust.rs` decides whether a start may use the store.
 
 use super::cache_stats::{CacheHits, Watch};
 use super::long_rows::{self, LongRows};
 use super::redo_journal;
+use super::sled_trust::{self, RebuildReason};
 use crate::state::kv::{Each, EachKey, Key, Skip, Write};
 use crate::state::{Kv, WriteSet};
 use crate::storage::disk_reserve::{DiskReserve, SpaceLevel, create_with_first_block};
-use crate::storage::files::{replace_file, sync_dir};
-use dfs_env::Disk;
-use dfs_env::disk::RealDisk;
+use crate::storage::files::sync_dir;
 use parking_lot::RwLock;
-use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -40,23 +36,6 @@ const OWN_BYTES: u64 = 512 << 10;
 /// that, and the polling interval.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-
-/// The contents of `STATE`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct StateFile {
-    format: u32,
-    /// Which `state-N` holds the state; 0: none.
-    generation: u64,
-    /// The machine's boot id when the store was last opened.
-    boot: String,
-    clean: bool,
-}
-
-/// The store may have rows in pieces (`long_rows.rs`).
-const FORMAT: u32 = 2;
-/// It has none.
-const FORMAT_WITHOUT_PIECES: u32 = 1;
 
 struct Opened {
     db: sled::Db,
@@ -149,11 +128,6 @@ pub struct SledKv {
     reads: Watch,
 }
 
-fn boot_id() -> String {
-    // Without a boot id no store is trusted after an unclean stop, which is slow but correct.
-    RealDisk.machine()
-}
-
 fn sled_error(error: sled::Error) -> io::Error {
     match error {
         sled::Error::Io(error) => error,
@@ -183,47 +157,6 @@ fn closed() -> io::Error {
     io::Error::new(io::ErrorKind::NotConnected, "the state store is closed")
 }
 
-/// Why the store must be rebuilt from a checkpoint and the log.
-#[derive(Debug, thiserror::Error)]
-pub enum RebuildReason {
-    #[error("there is none yet")]
-    New,
-    #[error("STATE is damaged: it is not text")]
-    NotText(#[from] std::str::Utf8Error),
-    #[error("STATE is damaged: {}", .0.message().replace('\n', " "))]
-    Malformed(#[from] toml::de::Error),
-    #[error("it has format {0}, this program knows {FORMAT_WITHOUT_PIECES} to {FORMAT}")]
-    Format(u32),
-    #[error("it failed in use")]
-    Failed,
-    #[error("the machine was restarted without a clean stop")]
-    UncleanReboot,
-    #[error("its directory is missing")]
-    NoDirectory,
-    #[error(transparent)]
-    Unreadable(#[from] io::Error),
-    #[error("it ends before the log begins")]
-    BehindLog,
-    #[error("it is older than the newest checkpoint")]
-    BehindCheckpoint,
-}
-
-/// The generation that the contents of `STATE` name, if its files can be trusted.
-fn trusted_generation(contents: &[u8]) -> Result<u64, RebuildReason> {
-    let state: StateFile = toml::from_str(str::from_utf8(contents)?)?;
-    let is_same_boot = || !state.boot.is_empty() && state.boot == boot_id();
-
-    if ![FORMAT, FORMAT_WITHOUT_PIECES].contains(&state.format) {
-        Err(RebuildReason::Format(state.format))
-    } else if state.generation == 0 {
-        Err(RebuildReason::Failed)
-    } else if !state.clean && !is_same_boot() {
-        Err(RebuildReason::UncleanReboot)
-    } else {
-        Ok(state.generation)
-    }
-}
-
 impl SledKv {
     /// Opens the store. The inner result is `Err(reason)` if the store is missing or untrusted. It is then
     /// empty and must be filled with [`SledKv::replace`].
@@ -231,12 +164,7 @@ impl SledKv {
     /// # Errors
     /// When the directory cannot be worked with at all.
     pub fn open(dir: &Path, cache_bytes: u64) -> io::Result<(Self, Result<(), RebuildReason>)> {
-        let usable = match fs::read(dir.join("STATE")) {
-            Ok(bytes) => trusted_generation(&bytes),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Err(RebuildReason::New),
-            Err(error) => return Err(error),
-        };
-
+        let usable = sled_trust::read(dir)?;
         let store =
             Self { dir: dir.to_owned(), cache_bytes, opened: RwLock::new(None), reads: Watch::default() };
         if let Ok(generation) = usable {
@@ -323,12 +251,7 @@ impl SledKv {
     }
 
     fn mark_in_use(&self, generation: u64) -> io::Result<()> {
-        self.write_state_file(&StateFile { format: FORMAT, generation, boot: boot_id(), clean: false })
-    }
-
-    fn write_state_file(&self, state: &StateFile) -> io::Result<()> {
-        let text = toml::to_string(state).map_err(io::Error::other)?;
-        replace_file(&self.dir.join("STATE"), text.as_bytes())
+        sled_trust::mark_in_use(&self.dir, generation)
     }
 
     fn with<T>(&self, act: impl FnOnce(&sled::Db) -> io::Result<T>) -> io::Result<T> {
@@ -428,7 +351,7 @@ impl SledKv {
 
     fn note_failure(&self) {
         // A store without `STATE` is not trusted either, and removing the file needs no free space.
-        let marked = self.mark_in_use(0).or_else(|_| fs::remove_file(self.dir.join("STATE")));
+        let marked = self.mark_in_use(0).or_else(|_| fs::remove_file(self.dir.join(sled_trust::FILE)));
         if let Err(error) = marked {
             tracing::error!(%error, "cannot record that the state store has failed");
         }
@@ -495,7 +418,7 @@ impl SledKv {
         catch_panic(move || db.flush().map_err(sled_error)).inspect_err(|_| self.note_failure())?;
         sync_tree(&self.path(generation))?;
 
-        self.write_state_file(&StateFile { format: FORMAT, generation, boot: boot_id(), clean: true })
+        sled_trust::mark_clean(&self.dir, generation)
     }
 }
 
@@ -612,6 +535,7 @@ mod tests {
     use crate::storage::state_store::cache_stats::read_calls;
     use long_rows::PIECE_BYTES;
     use proptest::prelude::*;
+    use sled_trust::{FORMAT_WITHOUT_PIECES, StateFile};
 
     const CACHE: u64 = 8 << 20;
 
