@@ -51,7 +51,12 @@ def test_control_characters_leave_listings_valid(admin, bucket):
     assert admin.signed("GET", "/").status == 200
     for query in ("", "?list-type=2", "?versions", "?uploads"):
         assert admin.signed("GET", f"/{bucket.name}%01{query}").status == 200, query
-    (bucket.dir.parent / f"{bucket.name}\x01").rmdir()
+
+    (bucket.dir.parent / f"{bucket.name}z").mkdir()
+    pages = admin.s3.get_paginator("list_buckets").paginate(Prefix=bucket.name, MaxBuckets=1)
+    assert [page["Buckets"][0]["Name"].removeprefix(bucket.name) for page in pages] == ["", "%01", "z"]
+    for suffix in "\x01z":
+        (bucket.dir.parent / f"{bucket.name}{suffix}").rmdir()
 
     for query in ("versions&key-marker=a&version-id-marker=%01", "uploads&key-marker=a&upload-id-marker=%01"):
         assert admin.signed("GET", f"/{bucket.name}?{query}").status < 500, query

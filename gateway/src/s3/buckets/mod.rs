@@ -39,15 +39,14 @@ impl Store<'_> {
             refuse!(InvalidArgument, "max-buckets must be between 1 and {PAGE_MAX}.");
         };
         let prefix = input.prefix.as_deref().unwrap_or_default();
-        let after = input.continuation_token.unwrap_or_default();
+        let token = input.continuation_token.unwrap_or_default();
+        let after = percent_encoding::percent_decode_str(&token).decode_utf8_lossy();
 
         let mut names = select_buckets(&self.tenant.dirs.names(&root).await?, prefix, &after);
         let is_truncated = names.len() > limit as usize;
         names.truncate(limit as usize);
-        let continuation_token = names
-            .last()
-            .filter(|_| is_truncated)
-            .map(|name| String::from_utf8_lossy(without_slash(name)).into_owned());
+        let continuation_token =
+            names.last().filter(|_| is_truncated).map(|name| crate::http::encode(without_slash(name)));
         let bucket = |(name, dir): (_, Inode)| dto::Bucket {
             name: String::from_utf8(name).ok().as_deref().map(legal),
             creation_date: Some(time(dir.attr().btime)),
