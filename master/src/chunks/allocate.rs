@@ -103,11 +103,11 @@ fn class_is_full(manager: &ChunkManager, class: StorageClass, replicas: usize, q
     let has_removed_data =
         manager.leader.master.tree().trash_bytes > 0 || manager.space.is_freeing(manager.now());
     let least = min_free_space(ByteLen(manager.leader.chunk_size));
-    let may_return =
-        |one: &Candidate| !one.is_open() && one.free >= least && manager.nodes.may_return(one.node);
-    let may_help = open < quorum.min(own.len())
-        || own.iter().any(may_return)
-        || (has_removed_data && full_for < EVICTION_TIME);
+    let may_take = |one: &&Candidate| one.free >= least && manager.nodes.may_return(one.node);
+    let takers: Vec<_> = own.iter().filter(may_take).collect();
+    let is_return_enough = takers.len() >= replicas.min(own.len()) && takers.iter().any(|one| !one.is_open());
+    let may_help =
+        open < quorum.min(own.len()) || is_return_enough || (has_removed_data && full_for < EVICTION_TIME);
 
     let code = if may_help { ErrorCode::ErrorNoNodes } else { ErrorCode::ErrorNoSpace };
     FsError::new(code, format!("class {class} lacks space on enough hosts, and the policy is strict"))

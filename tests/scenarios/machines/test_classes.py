@@ -156,6 +156,20 @@ def test_a_strict_write_waits_for_the_only_daemon_of_its_class_in_a_rack(sandbox
     assert site.found_on("fast/file") == {"ssd"}
 
 
+def test_a_strict_write_does_not_wait_for_a_daemon_that_would_not_help(sandbox):
+    site = Site(sandbox)
+    site.dfs("set", "--class", "ssd", "--strict", "/fast")
+    for disk in site.disks["ssd"][:2]:
+        run("dd", "if=/dev/zero", f"of={disk}/filler", "bs=1M", check=False)
+    site.wait_for("two disks are full", lambda: [disk["free_bytes"] for disk in site.json("disk", "ls")].count(0) == 2)
+    site.kill("chunkd-3")
+    site.wait_shown("suspect")
+
+    with pytest.raises(OSError, match=os.strerror(errno.ENOSPC)):
+        site.write("fast/file", 1)
+    assert "(no nodes)" not in site.log("mount")
+
+
 def test_data_becomes_cold_only_when_nothing_reads_it(sandbox):
     site = Site(sandbox)
     site.dfs("set", "--class", "ssd", "--cold-class", "hdd", "--after", "12s", "/fast")
