@@ -15,8 +15,8 @@ use tokio::time::{sleep, timeout};
 
 /// Between two attempts to confirm a new leader or to reach the other masters of a new cluster.
 const RETRY: Duration = Duration::from_millis(50);
-/// A leader stops reporting leadership when no majority has responded for this long. The others have elected
-/// another by then.
+/// A leader stops reporting leadership when no majority has responded for this long, or for four election
+/// timeouts if that is longer. The others have elected another by then.
 const MAJORITY_LOST: Duration = Duration::from_secs(3);
 const CHECK_INTERVAL: Duration = Duration::from_millis(750);
 
@@ -108,6 +108,7 @@ impl LeadershipWatcher {
                 match timeout(STOP_TIME, self.take_office()).await {
                     Ok(Ok(())) => {
                         tracing::info!(term, "this master leads");
+                        stalled_for = Duration::ZERO;
                         self.lead.publish(Leadership { leading: true, term, leader });
                     }
                     Ok(Err(RaftError::Fatal(_))) => {}
@@ -150,8 +151,15 @@ impl LeadershipWatcher {
     /// Confirmation alone is not enough for a leader that restarted in its old term: it learns that term's
     /// commit index only from the followers' responses.
     async fn take_office(&self) -> Result<(), RaftError<u64, CheckIsLeaderError<u64, BasicNode>>> {
-        let last = self.raft.metrics().borrow().last_log_index;
         self.raft.ensure_linearizable().await?;
+
+        // A report from before a stall lacks the entries that waited in it. Any request brings a new one.
+        let mut reports = self.raft.metrics();
+        reports.mark_unchanged();
+        self.raft.external_request(|_| ());
+        let _may_have_stopped = reports.changed().await;
+
+        let last = reports.borrow().last_log_index;
         if self.raft.wait(None).applied_index_at_least(last, "all of the log").await.is_err() {
             // Raft has stopped; this call returns the cause.
             self.raft.ensure_linearizable().await?;
@@ -163,7 +171,8 @@ impl LeadershipWatcher {
     /// heartbeats.
     fn majority_lost(&self, stalled_for: Duration) -> bool {
         let silent = self.raft.metrics().borrow().millis_since_quorum_ack;
+        let limit = MAJORITY_LOST.max(4 * Duration::from_millis(self.raft.config().election_timeout_min));
         !self.sole_voter.load(Ordering::Acquire)
-            && silent.is_some_and(|ms| Duration::from_millis(ms) + stalled_for > MAJORITY_LOST)
+            && silent.is_some_and(|ms| Duration::from_millis(ms) + stalled_for > limit)
     }
 }

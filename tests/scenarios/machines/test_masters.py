@@ -55,6 +55,14 @@ def test_a_leader_keeps_its_place_if_no_master_takes_new_connections(sandbox):
     assert "resigns" not in cluster.log(leader)
 
 
+def test_an_idle_leader_with_rare_heartbeats_keeps_its_place(sandbox):
+    cluster = Cluster(sandbox, 3, 1, {"raft_heartbeat_ms": 3000, "raft_election_ms": 9000}).up()
+    leader = cluster.leader()
+
+    time.sleep(20)
+    assert "no longer leads" not in cluster.log(leader)
+
+
 def test_writes_go_on_while_the_disk_of_the_leader_is_frozen(sandbox):
     cluster = Cluster(sandbox, 3, 3)
     for master in cluster.masters:
