@@ -11,7 +11,7 @@ use super::striping::Stripes;
 use super::write_quorum;
 use crate::state;
 use dfs_env::defect::{self, Defect};
-use dfs_proto::limits::{ALLOC_CHUNKS_MAX, NODE_SUSPECT_MS, REPLICAS_MAX};
+use dfs_proto::limits::{ALLOC_CHUNKS_MAX, FULL_MS, NODE_SUSPECT_MS, REPLICAS_MAX};
 use dfs_proto::storage::StorageClass;
 use dfs_proto::v1::{self, ErrorCode};
 use dfs_proto::{ByteLen, FsError, NodeId};
@@ -21,7 +21,9 @@ use std::time::Duration;
 const ARRIVAL_TIME: Duration = Duration::from_millis(NODE_SUSPECT_MS);
 
 /// How long removed data may take to leave a full class.
-const EVICTION_TIME: Duration = Duration::from_secs(30);
+const EVICTION_TIME: Duration = Duration::from_secs(45);
+/// After that, writes are refused for long enough that the waiting ones fail. Later ones wait anew.
+const REFUSAL_TIME: Duration = Duration::from_millis(FULL_MS + 3_000);
 
 /// Chooses daemons for the chunks that are to be allocated. Keep the result until that is applied.
 pub(crate) async fn place(
@@ -106,8 +108,9 @@ fn class_is_full(manager: &ChunkManager, class: StorageClass, replicas: usize, q
     let may_take = |one: &&Candidate| one.free >= least && manager.nodes.may_return(one.node);
     let takers: Vec<_> = own.iter().filter(may_take).collect();
     let is_return_enough = takers.len() >= replicas.min(own.len()) && takers.iter().any(|one| !one.is_open());
-    let may_help =
-        open < quorum.min(own.len()) || is_return_enough || (has_removed_data && full_for < EVICTION_TIME);
+    let awaits_eviction =
+        full_for.as_secs() % (EVICTION_TIME + REFUSAL_TIME).as_secs() < EVICTION_TIME.as_secs();
+    let may_help = open < quorum.min(own.len()) || is_return_enough || (has_removed_data && awaits_eviction);
 
     let code = if may_help { ErrorCode::ErrorNoNodes } else { ErrorCode::ErrorNoSpace };
     FsError::new(code, format!("class {class} lacks space on enough hosts, and the policy is strict"))

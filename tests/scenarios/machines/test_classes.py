@@ -106,6 +106,8 @@ def test_a_full_class_spills_over_unless_it_is_strict_and_takes_the_data_back(sa
     # They stay in the trash.
     os.unlink(site.top / "strict/file")
     os.unlink(site.top / "fast/first")
+    # It waits for that space, although the last write has just waited in vain.
+    site.write("strict/later", 1)
     site.wait_on("fast/second", "ssd")
     assert read_file(site.top / "fast/second") == data
     assert "lacks space" not in site.dfs("status").stdout
