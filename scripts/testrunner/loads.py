@@ -17,19 +17,22 @@ LEAST_LOAD = 0.125
 UNRECORDED_LOAD = 0.5
 # At full size every scenario has more data.
 LEAST_FULL_LOAD = 0.5
-# These assert latencies or progress, so they reserve more than they use.
+# These assert latencies, progress or counts that depend on timers, so they reserve more than they use.
 RESERVED: dict[str, float] = {
     "bytes/stress": 2,
     "cluster/full_log_disk": 2,
     "cluster/set": 0.5,
     "compatibility/rolling_upgrade": 1,
     "defaults/read_cache": 1,
+    "everyday/counts": 2,
+    "exports/smb": 1,
     "faults/gateways": 1,
     "faults/outages": 0.5,
     "faults/programs": 0.5,
     "journal/replay": 2,
     "journal/safety": 2,
     "masters/slow_follower": 1,
+    "mount/following": 2,
     "mount/takeover": 1,
     "replication/slow_disk": 1,
 }

@@ -9,7 +9,7 @@ import time
 from pathlib import Path
 
 # Runnable threads for each processor.
-THREADS_MAX = 8
+THREADS_MAX = 4
 # What a part is taken to add until the samples show it.
 THREADS_OF_PART = 2
 SAMPLE_SECONDS = 0.25
