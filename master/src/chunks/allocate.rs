@@ -22,7 +22,7 @@ const ARRIVAL_TIME: Duration = Duration::from_millis(NODE_SUSPECT_MS);
 
 /// How long removed data may take to leave a full class.
 const EVICTION_TIME: Duration = Duration::from_secs(45);
-/// After that, writes are refused for long enough that the waiting ones fail. Later ones wait anew.
+/// The leader then returns ENOSPC for this long, so that clients fail their waiting writes. Then the wait restarts.
 const REFUSAL_TIME: Duration = Duration::from_millis(FULL_MS + 3_000);
 
 /// Chooses daemons for the chunks that are to be allocated. Keep the result until that is applied.

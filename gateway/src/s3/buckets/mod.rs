@@ -45,8 +45,11 @@ impl Store<'_> {
         let mut names = select_buckets(&self.tenant.dirs.names(&root).await?, prefix, &after);
         let is_truncated = names.len() > limit as usize;
         names.truncate(limit as usize);
-        let continuation_token =
-            names.last().filter(|_| is_truncated).map(|name| crate::http::encode(without_slash(name)));
+        let continuation_token = if is_truncated {
+            names.last().map(|name| crate::http::encode(without_slash(name)))
+        } else {
+            None
+        };
         let bucket = |(name, dir): (_, Inode)| dto::Bucket {
             name: String::from_utf8(name).ok().as_deref().map(legal),
             creation_date: Some(time(dir.attr().btime)),

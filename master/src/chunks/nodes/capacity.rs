@@ -18,6 +18,11 @@ pub struct Space {
     pub chunks: u64,
 }
 
+/// Whether a daemon was seen so recently that a writer should wait for it.
+fn may_return(node: &Node, now: Duration) -> bool {
+    now.saturating_sub(node.seen) < Duration::from_millis(OPERATION_MS)
+}
+
 impl Nodes {
     /// The daemons for placement to choose from.
     pub fn candidates(&self) -> Vec<Candidate> {
@@ -61,22 +66,17 @@ impl Nodes {
     /// suffices that fewer daemons than that have space.
     pub fn are_full(&self, least: ByteLen, quorum: usize) -> bool {
         let now = self.clock.boot();
-        let gone = Duration::from_millis(OPERATION_MS);
         let table = self.table();
-        let mut taking = table
-            .nodes
-            .values()
-            .filter(|node| !node.row.draining && now.saturating_sub(node.seen) < gone)
-            .peekable();
+        let mut taking =
+            table.nodes.values().filter(|node| !node.row.draining && may_return(node, now)).peekable();
         let is_full = |node: &Node| node.heartbeat.as_ref().is_some_and(|beat| free_for(beat, least) < least);
         taking.peek().is_some() && taking.filter(|node| !is_full(node)).count() < quorum
     }
 
-    /// Whether a daemon was seen so recently that it may return before a writer gives up.
+    /// Whether a known daemon may return before a writer gives up.
     pub fn may_return(&self, node: NodeId) -> bool {
         let now = self.clock.boot();
-        let gone = Duration::from_millis(OPERATION_MS);
-        self.table().nodes.get(&node).is_some_and(|node| now.saturating_sub(node.seen) < gone)
+        self.table().nodes.get(&node).is_some_and(|node| may_return(node, now))
     }
 
     /// Adjusts a daemon's free space, until its next heartbeat, for bytes that it is about to store or
