@@ -155,6 +155,7 @@ impl<'k> Reader<'k> {
         match name {
             b"." => Ok(dir),
             b".." if dir.ino() == self.root => Ok(dir),
+            b".." if view_scope::shows_root(&self.tx, self.root, dir.ino())? => Ok(dir),
             // The former parent of a removed directory may have left the subtree.
             b".." if dir.attr.nlink == 0 && self.root != InodeNo::ROOT => {
                 Err(ErrorCode::ErrorNotFound.into())

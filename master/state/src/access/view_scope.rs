@@ -1,23 +1,28 @@
 //! Access to snapshots, versions and the trash by inode number (I13). Every `tx` here includes the views.
 
-use super::parent_index::NO_PARENT;
+use super::parent_index::{DEPTH_MAX, NO_PARENT};
 use super::scope::{self, VISITS_MAX};
-use super::version_scope;
+use super::{former_roots, version_scope};
 use crate::history::as_of::AsOf;
 use crate::history::views;
 use crate::keys;
 use crate::kv::Tx;
 use crate::permissions::{self, EXEC, READ};
-use dfs_proto::InodeNo;
 use dfs_proto::tree::InodeClass;
-use dfs_proto::v1::{Cred, Scope, SnapshotRow};
+use dfs_proto::v1::{ClusterRow, Cred, Scope, SnapshotRow};
+use dfs_proto::{FeatureLevel, InodeNo};
 use std::collections::BTreeSet;
 use std::io;
 use std::ops::ControlFlow;
 
-/// Whether a view is in a scope: the live inode that it belongs to is, and the scope's user can get from
-/// there to the view.
+/// Whether a view is in a scope.
 pub fn contains(tx: &Tx<'_>, scope: &Scope, ino: InodeNo) -> io::Result<bool> {
+    Ok(has_owner_inside(tx, scope, ino)? || was_below_root(tx, scope, ino)?)
+}
+
+/// Whether the live inode that a view belongs to is in a scope, and the scope's user can get from there to the
+/// view.
+fn has_owner_inside(tx: &Tx<'_>, scope: &Scope, ino: InodeNo) -> io::Result<bool> {
     let origin = views::origin(tx, ino)?;
     let user = scope.user.as_ref();
     let anchor = match (ino.class(), &origin) {
@@ -43,7 +48,69 @@ pub fn contains(tx: &Tx<'_>, scope: &Scope, ino: InodeNo) -> io::Result<bool> {
 
     Ok(is_allowed
         && scope::contains(tx, scope, &anchor)?
-        && origin.map_or(Ok(true), |(row, ino)| reaches_root(tx, &row, ino, user))?)
+        && origin.map_or(Ok(true), |(row, ino)| reaches(tx, &row, ino, InodeNo(row.root), user))?)
+}
+
+/// Whether a view is in the scope's part of a snapshot of a directory above it.
+fn was_below_root(tx: &Tx<'_>, scope: &Scope, view: InodeNo) -> io::Result<bool> {
+    let root = InodeNo(scope.root);
+    let Some((row, ino)) = views::origin(tx, view)? else { return Ok(false) };
+    let Some(top) = root_below_snapshot(tx, root, &row)? else { return Ok(false) };
+    let Some(present) = tx.find_inode(root)? else { return Ok(false) };
+
+    if let Some(user) = &scope.user
+        && !permissions::permits(tx, user, &present, EXEC)?
+    {
+        return Ok(false);
+    }
+    reaches(tx, &row, ino, top, scope.user.as_ref())
+}
+
+/// Whether a view shows a session's root in a snapshot of a directory above it.
+pub fn shows_root(tx: &Tx<'_>, root: InodeNo, view: InodeNo) -> io::Result<bool> {
+    let Some((row, ino)) = views::origin(tx, view)? else { return Ok(false) };
+    Ok(root_below_snapshot(tx, root, &row)? == Some(ino))
+}
+
+fn root_below_snapshot(tx: &Tx<'_>, root: InodeNo, row: &SnapshotRow) -> io::Result<Option<InodeNo>> {
+    if !directories_above(tx, root)?.contains(&InodeNo(row.owner)) {
+        return Ok(None);
+    }
+    root_in(tx, root, row)
+}
+
+/// The directories in whose snapshots a session sees its root. Below level 8 there are none, since a command
+/// can name a view, and must apply as it did.
+pub fn directories_above(tx: &Tx<'_>, root: InodeNo) -> io::Result<BTreeSet<InodeNo>> {
+    let mut above = BTreeSet::new();
+    let cluster: ClusterRow = tx.row(&keys::cluster())?.unwrap_or_default();
+    if FeatureLevel::of(cluster.format) < FeatureLevel::V8 {
+        return Ok(above);
+    }
+
+    let mut dir = root;
+    while dir != InodeNo::ROOT
+        && above.len() < DEPTH_MAX
+        && let Some(inode) = tx.find_inode(dir)?
+        && inode.attr.nlink > 0
+    {
+        dir = InodeNo(inode.attr.parent);
+        if !above.insert(dir) {
+            break;
+        }
+    }
+    Ok(above)
+}
+
+/// The directory that stands for a session's root in a snapshot: the root, or one from which it was restored.
+pub fn root_in(tx: &Tx<'_>, root: InodeNo, row: &SnapshotRow) -> io::Result<Option<InodeNo>> {
+    let former = former_roots::of(tx, root)?.into_iter().map(InodeNo);
+    for dir in std::iter::once(root).chain(former) {
+        if reaches(tx, row, dir, InodeNo(row.root), None)? {
+            return Ok(Some(dir));
+        }
+    }
+    Ok(None)
 }
 
 /// What an open of a view requires beyond the view's own permissions.
@@ -57,13 +124,20 @@ pub fn may_open(tx: &Tx<'_>, cred: &Cred, ino: InodeNo) -> io::Result<bool> {
             let file = tx.find_inode(InodeNo(row.owner))?.filter(|file| !file.trashed);
             file.map_or(Ok(false), |file| permissions::permits(tx, cred, &file, READ))
         }
-        (_, Some((row, ino))) => reaches_root(tx, &row, ino, None),
+        (_, Some((row, ino))) => reaches(tx, &row, ino, InodeNo(row.root), None),
         (_, None) => Ok(false),
     }
 }
 
-/// Whether a snapshot contains an inode, on a path that `user` could search at that time.
-fn reaches_root(tx: &Tx<'_>, row: &SnapshotRow, start: InodeNo, user: Option<&Cred>) -> io::Result<bool> {
+/// Whether a snapshot has an inode at or below `top`, which it contains, on a path that `user` could search at
+/// that time.
+fn reaches(
+    tx: &Tx<'_>,
+    row: &SnapshotRow,
+    start: InodeNo,
+    top: InodeNo,
+    user: Option<&Cred>,
+) -> io::Result<bool> {
     let mut pending = vec![start];
     let mut seen = BTreeSet::from([start]);
     while let Some(ino) = pending.pop() {
@@ -74,7 +148,7 @@ fn reaches_root(tx: &Tx<'_>, row: &SnapshotRow, start: InodeNo, user: Option<&Cr
             }
         }
 
-        if ino.get() == row.root {
+        if ino == top {
             return Ok(true);
         }
 

@@ -1,8 +1,9 @@
 //! Tree queries: usage, storage forms, and paged lists of snapshots, versions, trash entries and quotas.
 
-use crate::access::{scope, version_scope};
+use crate::access::{scope, version_scope, view_scope};
 use crate::feature_level;
 use crate::history::keys::{history_by_id, listed, listed_by};
+use crate::history::views;
 use crate::keys::{self, KeyRange, tag};
 use crate::kv::Tx;
 use crate::ops::history::release::Heirs;
@@ -59,6 +60,7 @@ pub fn answer(
         Ok(Topic::KeptSettings) => kept_settings::report(tx, (cred, root), InodeNo(query.source)),
         Ok(Topic::Usage) => request.usage(),
         Ok(Topic::Snapshots) => request.snapshots(root),
+        Ok(Topic::SnapshotsAbove) => request.snapshots_above(root),
         Ok(Topic::ExclusiveBytes) => {
             let mut report = request.exclusive_bytes()?;
             report.snapshots.extend(request.postponed_lock(cluster)?);
@@ -177,6 +179,33 @@ impl Request<'_> {
             }
         }
         report.schedule = usage::row(self.tx, self.inode.ino())?.schedule;
+        Ok(report)
+    }
+
+    /// Of each, only the name, the time and the root's own attributes leave the master.
+    fn snapshots_above(&self, root: InodeNo) -> OpResult<TreeReport> {
+        let mut page = Vec::new();
+        if permissions::permits(self.tx, self.cred, &self.tx.inode(root)?, READ | EXEC)? {
+            for dir in view_scope::directories_above(self.tx, root)? {
+                let (from, to) = self.rest(listed_by(dir));
+                if from < to && page.len() < PAGE {
+                    page.extend(snapshots::list(self.tx, &(from, to), PAGE - page.len())?);
+                }
+            }
+        }
+
+        let mut report = after(&page, |row| listed(self.hash_key, row));
+        for row in page {
+            let Some(dir) = view_scope::root_in(self.tx, root, &row)? else { continue };
+            let shown = self.tx.find_inode(InodeNo(views::number_in(&row, dir.get())))?;
+            report.snapshots.push(v1::Snapshot {
+                attr: shown.map(|inode| inode.attr),
+                number: row.id >> 32,
+                name: row.name,
+                created: row.created,
+                ..v1::Snapshot::default()
+            });
+        }
         Ok(report)
     }
 

@@ -149,3 +149,86 @@ fn an_alert_keeps_scheduled_snapshots_only_below_its_directory_and_for_one_perio
     assert_eq!([ROOT, tenant, below].map(|owner| keeps(owner, 65_000)), [false, true, true]);
     assert!(!keeps(tenant, 75_000));
 }
+
+fn ask_as_tenant(w: &World, tenant: u64, op: v1::query::Op) -> answer::Body {
+    let query = v1::Query { op: Some(op) };
+    crate::query_below(&w.kv, InodeNo(tenant), &root(), &query).unwrap().body.unwrap()
+}
+
+fn snapshots_above(w: &World, tenant: u64) -> Vec<v1::Snapshot> {
+    let topic = v1::tree_query::Topic::SnapshotsAbove.into();
+    let mut query = v1::TreeQuery { ino: tenant, topic, ..v1::TreeQuery::default() };
+    let mut all = Vec::new();
+    loop {
+        let answer::Body::Tree(page) = ask_as_tenant(w, tenant, v1::query::Op::Tree(query.clone())) else {
+            panic!("no report");
+        };
+        all.extend(page.snapshots);
+        if page.next.is_empty() {
+            return all;
+        }
+        query.cursor = page.next;
+    }
+}
+
+#[test]
+fn a_tenant_reaches_only_its_own_part_of_a_snapshot_above_it() {
+    let (w, tenant) = with_tenant();
+    index(&w);
+    let other = dir(&w, ROOT, "other");
+    dir(&w, other, "later");
+    let closed = w.make(&root(), tenant, "closed", Kind::Dir, 0o700).unwrap().ino;
+    dir(&w, closed, "inner");
+    w.mutate(&root(), snapshot(ROOT)).unwrap();
+    w.rename(&root(), (other, "later"), (tenant, "later"), "").unwrap();
+
+    let view = |path: &str| {
+        let names = [".snapshots", "s"].into_iter().chain(path.split_terminator('/'));
+        names.fold(ROOT, |dir, name| w.lookup(&root(), dir, name).unwrap().ino)
+    };
+    let reaches = |path, user| {
+        locate(&w.kv, &v1::Scope { root: tenant, user }, InodeNo(view(path))).unwrap() == Location::Inside
+    };
+    assert!(reaches("tenant", Some(user(7))) && reaches("tenant/closed/inner", None));
+    assert!(!reaches("tenant/closed/inner", Some(user(7))));
+    assert!(["", "other", "other/later"].into_iter().all(|path| !reaches(path, None)));
+
+    let up = v1::Lookup { parent: view("tenant"), name: "..".into() };
+    assert_eq!(attr_of(ask_as_tenant(&w, tenant, v1::query::Op::Lookup(up))).ino, view("tenant"));
+
+    w.chmod(&root(), tenant, 0o700).unwrap();
+    assert!(!reaches("tenant", Some(user(7))));
+
+    let mut cluster = cluster_row(&w.kv).unwrap().unwrap();
+    cluster.format = dfs_proto::FeatureLevel::V7.get();
+    w.kv.apply(&write_set([(keys::cluster(), Some(prost::Message::encode_to_vec(&cluster)))])).unwrap();
+    assert!(!reaches("tenant", None));
+}
+
+#[test]
+fn a_tenant_lists_the_snapshots_that_are_above_it_and_contain_it() {
+    let (w, homes) = with_tenant();
+    index(&w);
+    let take = |dir, name: &str| {
+        let create = v1::CreateSnapshot { name: name.to_owned().into(), ..Default::default() };
+        w.mutate(&root(), v1::tree_change::Op::CreateSnapshot(create).on(InodeNo(dir))).unwrap();
+    };
+    take(homes, "before");
+
+    let elsewhere = dir(&w, ROOT, "elsewhere");
+    let home = dir(&w, elsewhere, "home");
+    take(elsewhere, "left");
+    let left = snapshots_above(&w, home).remove(0).attr.unwrap().ino;
+    w.rename(&root(), (elsewhere, "home"), (homes, "home"), "").unwrap();
+    take(home, "own");
+    for (dir, name) in [(homes, "a"), (ROOT, "b"), (homes, "c"), (ROOT, "d"), (homes, "e")] {
+        take(dir, name);
+    }
+
+    let mut listed = snapshots_above(&w, home);
+    listed.sort_by_key(|snapshot| snapshot.number);
+    assert_eq!(listed.iter().map(|snapshot| &snapshot.name).collect::<Vec<_>>(), ["a", "b", "c", "d", "e"]);
+
+    let scope = v1::Scope { root: home, user: None };
+    assert_eq!(locate(&w.kv, &scope, InodeNo(left)).unwrap(), Location::Outside);
+}
