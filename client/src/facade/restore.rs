@@ -3,16 +3,21 @@
 use super::{FileSystem, Inode, to_completion};
 use crate::Removal;
 use crate::history::{
-    Forecast, History, NewFiles, RestoreOptions, Restored, Selection, Target, TrashListing,
+    Forecast, History, NewFiles, Progress, RestoreOptions, Restored, Selection, Target, TrashListing,
 };
 use bytes::Bytes;
 use dfs_proto::v1::tree_query::Topic;
-use dfs_proto::v1::{SetAttr, Snapshot, TrashEntry, TrashKey};
+use dfs_proto::v1::{ErrorCode, SetAttr, Snapshot, TrashEntry, TrashKey};
 use dfs_proto::{FsResult, InodeNo};
 
 /// The trash records the root as an empty path.
 fn trash_path(path: &[u8]) -> Vec<u8> {
     path.strip_suffix(b"/").unwrap_or(path).to_vec()
+}
+
+/// Runs a restore to its end, under the caller's [`Progress`].
+async fn observed(restore: impl Future<Output = FsResult<Restored>> + Send + 'static) -> FsResult<Restored> {
+    to_completion(Progress::current().observe(restore)).await
 }
 
 impl FileSystem {
@@ -31,6 +36,18 @@ impl FileSystem {
     /// The same in pages.
     pub fn list_trash(&self, path: impl AsRef<[u8]>) -> TrashListing {
         self.history().list_trash(&trash_path(path.as_ref()))
+    }
+
+    /// For a confined identity: the snapshots of the directories above its root, oldest first, each with the root
+    /// as it was then. Each has its own `number`. Below feature level 8 there are none.
+    ///
+    /// # Errors
+    /// The session's.
+    pub async fn snapshots_above(&self) -> FsResult<Vec<(Snapshot, Inode)>> {
+        match self.inode("/").await?.earlier(Topic::SnapshotsAbove).await {
+            Err(error) if error.code == ErrorCode::ErrorNotSupported => Ok(Vec::new()),
+            listed => listed,
+        }
     }
 
     /// Begins to find out what the trash would keep of a removal.
@@ -69,7 +86,7 @@ impl FileSystem {
         let fs = self.clone();
         let path = trash_path(path);
         let to = trash_path(to);
-        to_completion(async move { fs.history().restore_trash_tree(&path, &to, number).await }).await
+        observed(async move { fs.history().restore_trash_tree(&path, &to, number).await }).await
     }
 
     /// Deletes trash entries for good. Only an admin's call includes those that an alert protects.
@@ -87,16 +104,20 @@ impl FileSystem {
     pub async fn restore_trash(&self, path: impl AsRef<[u8]>, selection: Selection) -> FsResult<Restored> {
         let fs = self.clone();
         let path = trash_path(path.as_ref());
-        to_completion(async move { fs.history().restore_trash(&path, &path, selection).await }).await
+        observed(async move { fs.history().restore_trash(&path, &path, selection).await }).await
     }
 }
 
 impl Inode {
     /// The versions of a file, or the snapshots of a directory, oldest first.
     pub async fn history(&self) -> FsResult<Vec<(Snapshot, Self)>> {
+        self.earlier(Topic::Snapshots).await
+    }
+
+    async fn earlier(&self, topic: Topic) -> FsResult<Vec<(Snapshot, Self)>> {
         let with_inode =
             |snapshot: Snapshot| snapshot.attr.map(|attr| (snapshot, Self { fs: self.fs.clone(), attr }));
-        Ok(self.query_tree(Topic::Snapshots).await?.snapshots.into_iter().filter_map(with_inode).collect())
+        Ok(self.query_tree(topic).await?.snapshots.into_iter().filter_map(with_inode).collect())
     }
 
     /// Makes this directory equal to a snapshot of another one, by reference. It removes what the snapshot lacks.
@@ -107,7 +128,7 @@ impl Inode {
         let target = Target { dir: InodeNo(live.parent), name: Bytes::new(), path: Vec::new() };
         let options =
             RestoreOptions { new_files: NewFiles::Remove, force: true, reopen: true, is_copy: true };
-        to_completion(async move { fs.history().restore_snapshot(source, target, Some(live), options).await })
+        observed(async move { fs.history().restore_snapshot(source, target, Some(live), options).await })
             .await
     }
 
@@ -125,7 +146,7 @@ impl Inode {
     pub async fn restore_with(&self, earlier: &Self, options: RestoreOptions) -> FsResult<Restored> {
         let live = self.clone();
         let earlier = earlier.clone();
-        to_completion(async move {
+        observed(async move {
             let history = live.fs.history();
             if !(live.is_dir() && earlier.is_dir()) {
                 live.check_writable().await?;

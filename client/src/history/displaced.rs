@@ -4,7 +4,7 @@ use super::exposure::Guards;
 use super::forecast::Forecast;
 use super::originals::Originals;
 use super::plan::{Comparison, Pair};
-use super::{History, NewFiles, RestoreOptions, Target, is_dir};
+use super::{History, NewFiles, Progress, RestoreOptions, Target, is_dir};
 use dfs_proto::v1::{Attr, ErrorCode};
 use dfs_proto::{FsResult, InodeNo};
 
@@ -34,6 +34,7 @@ impl History<'_> {
                 unless_closed(self.compare(&source, &live, &path, &guards, options.new_files).await)?;
             let Some(Comparison { pairs, surplus }) = compared else { continue };
 
+            Progress::current().advance(pairs.len());
             for pair in &pairs {
                 self.count_pair(pair, options, originals, &mut forecast, &mut directories).await?;
             }

@@ -15,6 +15,7 @@ mod identity_roots;
 mod model;
 mod originals;
 mod plan;
+mod progress;
 mod snapshot;
 mod trash;
 mod version;
@@ -22,6 +23,7 @@ mod version;
 pub use changes::Change;
 pub use diff::Difference;
 pub use forecast::{Excess, Forecast, Loss, NEEDS_FORCE};
+pub use progress::{Progress, Stage};
 pub use trash::{Selection, TrashListing};
 
 use crate::Client;

@@ -12,7 +12,7 @@ use super::identity_roots::{IdentityRoots, Origin};
 use super::model::Model;
 use super::originals::Originals;
 use super::plan::{Comparison, Pair};
-use super::{History, NewFiles, PARALLEL, RestoreOptions, Restored, Target, is_dir};
+use super::{History, NewFiles, PARALLEL, Progress, RestoreOptions, Restored, Target, is_dir};
 use bytes::Bytes;
 use dfs_proto::tree::S3_SETTINGS;
 use dfs_proto::v1::tree_query::Topic;
@@ -34,6 +34,7 @@ struct Restore<'c> {
     history: History<'c>,
     options: RestoreOptions,
     outcome: Restored,
+    progress: Progress,
     /// The live inode for each file of the snapshot that has several names.
     links: BTreeMap<u64, InodeNo>,
     /// Top-down.
@@ -79,6 +80,7 @@ impl History<'_> {
             history: self,
             options,
             outcome: Restored::default(),
+            progress: Progress::current(),
             links: BTreeMap::new(),
             directories: Vec::new(),
             flagged: Vec::new(),
@@ -99,8 +101,10 @@ impl History<'_> {
             self.refuse_losses(&top, options, &restore.originals).await?;
         }
 
+        restore.progress.begin(None);
         let mut pending = vec![top];
         while let Some(pair) = pending.pop() {
+            restore.progress.advance(1);
             let result = restore.restore(&pair, &mut pending).await;
             restore.outcome.record(&pair.target.path, result)?;
         }
@@ -336,6 +340,7 @@ impl Restore<'_> {
             |pair: Pair| async move { (history.restore_file(&pair, options, originals).await, pair) };
         let mut results = futures::stream::iter(files).map(restore).buffer_unordered(PARALLEL);
         while let Some((result, pair)) = results.next().await {
+            self.progress.advance(1);
             if let Some(file) = self.outcome.record(&pair.target.path, result)? {
                 self.note_file(&pair, &file);
             }

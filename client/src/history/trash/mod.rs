@@ -9,7 +9,7 @@ mod listing;
 pub use listing::TrashListing;
 
 use super::clone::Shortcoming;
-use super::{History, PARALLEL, Restored, Target};
+use super::{History, PARALLEL, Progress, Restored, Target};
 use bytes::Bytes;
 use dfs_proto::tree::{PURGE_MAX, S3_SETTINGS};
 use dfs_proto::v1::removal::Cause;
@@ -256,6 +256,9 @@ impl History<'_> {
         let mut done = BTreeSet::new();
         let mut settings = Vec::new();
 
+        let progress = Progress::current();
+        progress.begin(Some(selected.len() as u64));
+
         let wanted: BTreeSet<_> = selected.values().map(|entry| entry.key.number).collect();
         let filled: BTreeSet<_> = selected.keys().map(|path| parent_path(path).to_vec()).collect();
         for entry in selected.into_values() {
@@ -268,6 +271,7 @@ impl History<'_> {
                 let is_filled = filled.contains(&entry.path[..]);
                 let restored = directories.restore(entry, &live, is_filled, &mut outcome).await;
                 done.extend(outcome.record(&live, restored)?.flatten().map(|_| number));
+                progress.advance(1);
             } else {
                 let name =
                     Bytes::copy_from_slice(live.rsplit(|byte| *byte == b'/').next().unwrap_or_default());
@@ -288,6 +292,7 @@ impl History<'_> {
             .map(|names| self.restore_names(names))
             .buffer_unordered(PARALLEL);
         while let Some(names) = results.next().await {
+            progress.advance(names.len());
             for (path, result) in names {
                 let Some((number, shortcoming)) = outcome.record(&path, result)? else { continue };
                 done.insert(number);
