@@ -179,12 +179,15 @@ macro_rules! whole_numbers {
 }
 whole_numbers!(u32, u64, usize);
 
-/// A time such as `90`, `15m` or `7d`.
+/// A time such as `15m` or `7d`. Only `0` needs no unit: whoever types `30` rarely means seconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Seconds(pub u64);
 
 impl Value for Seconds {
     fn parse(text: &str) -> Result<Self, StdError> {
+        if dfs_env::duration::parse(text).is_err() && dfs_env::settings::seconds(text).is_ok() {
+            return Err(format!("{text:?} needs a unit, as in 30m, 12h or 7d").into());
+        }
         Ok(Self(dfs_env::settings::seconds(text)?))
     }
 }
@@ -229,6 +232,16 @@ mod tests {
         }
         for form in ["A=1", "d", "=1", "a=1&a=1", "b&b=0", "b=flase", "b=2", "b=%FF", r#"{"a":1}"#] {
             assert!(!is_accepted(form), "{form}");
+        }
+    }
+
+    #[test]
+    fn a_duration_needs_its_unit() {
+        for (text, seconds) in [("0", 0), ("90s", 90), ("1.5h", 5400), ("1d 1h", 90_000)] {
+            assert_eq!(Seconds::parse(text).unwrap(), Seconds(seconds));
+        }
+        for text in ["30", "+30", "1.0", "1s 2", "1h30", "1500ms"] {
+            assert!(Seconds::parse(text).is_err(), "{text}");
         }
     }
 
