@@ -137,12 +137,14 @@
  * @typedef {object} Connection
  * @property {string} access_key
  * @property {ClientCommands} commands
+ * @property {number | null} gid
  * @property {string | null} mount_refusal
  * @property {MountCredential[]} mounts
  * @property {boolean} replaceable
  * @property {number | null} replaced
  * @property {Endpoint | null} s3
  * @property {string} secret_key
+ * @property {number | null} uid
  * @property {Endpoint | null} webdav
  */
 
@@ -230,6 +232,12 @@
  * @property {string} severity
  * @property {string} text
  * @property {string} topic
+ */
+
+/**
+ * @typedef {object} FoundInTrash
+ * @property {Removed[]} entries
+ * @property {number | null} next
  */
 
 /**
@@ -329,7 +337,7 @@
  * @property {boolean} provisional
  * @property {boolean} snapshot
  * @property {number} total
- * @property {Entry[]} uploads
+ * @property {Unfinished[]} uploads
  * @property {boolean} writable
  */
 
@@ -442,6 +450,7 @@
  * @property {number} gid
  * @property {number} min_replicas
  * @property {string} mode
+ * @property {number | null} modified
  * @property {number} replicas
  * @property {number} uid
  * @property {number} versions
@@ -478,6 +487,14 @@
  */
 
 /**
+ * @typedef {object} RunningAction
+ * @property {boolean} checking
+ * @property {number} done
+ * @property {string} title
+ * @property {number | null} total
+ */
+
+/**
  * @typedef {object} Session
  * @property {boolean} admin
  * @property {string} name
@@ -488,7 +505,16 @@
  * @typedef {object} ShareLink
  * @property {number} expires
  * @property {string | null} id
+ * @property {boolean} shortened
  * @property {string} url
+ */
+
+/**
+ * @typedef {object} SnapshotAbove
+ * @property {number | null} created
+ * @property {string | null} folder
+ * @property {string} name
+ * @property {string} path
  */
 
 /**
@@ -551,6 +577,16 @@
  */
 
 /**
+ * @typedef {object} Unfinished
+ * @property {boolean} dir
+ * @property {number | null} modified
+ * @property {string} name
+ * @property {boolean} own
+ * @property {string} path
+ * @property {number} size
+ */
+
+/**
  * @typedef {object} Uploaded
  * @property {number} size
  */
@@ -586,9 +622,13 @@
  *   "mirrors": Mirrors,
  *   "openapi.json": unknown,
  *   "pdf": unknown,
+ *   "progress": RunningAction[],
  *   "properties": Properties,
+ *   "removed-folder": FoundInTrash,
  *   "search": Matches,
+ *   "search-trash": FoundInTrash,
  *   "session": Session,
+ *   "snapshots-above": SnapshotAbove[],
  *   "storage": Storage,
  *   "trash": Trash,
  *   "trends": Trends,
@@ -623,6 +663,7 @@
  *   "move-entries": null,
  *   "permissions": null,
  *   "policy": null,
+ *   "purge-trash": Purged,
  *   "quota": null,
  *   "release-backup": BackupReleased,
  *   "remove-disk": null,

@@ -14,6 +14,7 @@
 use crate::Gateway;
 use crate::attributes::Attributes;
 use crate::config::Config;
+use crate::console::Actions;
 use crate::http::Refusal;
 use crate::identities::{Identities, Identity};
 use crate::sorted_dirs::SortedDirs;
@@ -47,6 +48,7 @@ pub struct Tenant {
     /// How many S3 puts in a row have found their key unused.
     pub new_keys: AtomicU32,
     pub locks: LockTable,
+    pub actions: Actions,
     user: Cred,
     /// Connected only for a caller who has proved the secret key.
     session: OnceCell<FileSystem>,
@@ -63,6 +65,7 @@ impl Tenant {
             turns: NamedLocks::default(),
             new_keys: AtomicU32::new(0),
             locks: LockTable::default(),
+            actions: Actions::default(),
             user,
             session: OnceCell::new(),
             confirmed_at: Mutex::new(confirmed_at),

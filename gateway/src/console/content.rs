@@ -77,7 +77,7 @@ pub async fn download(
     Form(request): Form<DownloadRequest>,
     headers: HeaderMap,
 ) -> Result<Response, Failure> {
-    let mut inode = user.fs.inode(&request.path).await?;
+    let mut inode = super::outer_snapshots::resolve(&user.fs, &request.path).await?;
     if let Some(id) = &request.id {
         inode = history::find_earlier(&inode, id).await?;
     }

@@ -11,6 +11,7 @@
 //! No user's text is ever put into HTML here. The page's scripts insert it only as text nodes.
 
 mod access;
+mod actions;
 mod api;
 mod assets;
 mod content;
@@ -20,12 +21,14 @@ pub mod fuzz;
 mod history;
 mod messages;
 mod operations;
+mod outer_snapshots;
 mod request;
 mod session;
 mod storage;
 mod user;
 
 pub use access::LinkPasswords;
+pub use actions::Actions;
 pub use session::SignIns;
 
 use crate::http::{self, Failure, Parameters, Request, Response, text_header};
@@ -54,7 +57,12 @@ fn api() -> Api {
         .get("/sign-in", "Begins a session with a one-time link, and redirects.", session::sign_in_by_link)
         .post("/api/sign-in", "Begins a session, and sets its cookie.", session::sign_in)
         .post("/api/sign-out", "Ends the session.", session::sign_out)
-        .get("/api/session", "Describes the signed-in identity.", user::describe);
+        .get("/api/session", "Describes the signed-in identity.", user::describe)
+        .get(
+            "/api/progress",
+            "Lists up to 10 running restores, copies and deletes of the user.",
+            actions::list,
+        );
 
     let areas = [files::routes, history::routes, storage::routes, access::routes, operations::routes];
     areas.into_iter().fold(api, |api, add_routes| add_routes(api))

@@ -1,7 +1,7 @@
 //! The signed-in user, through whom a handler reaches the cluster.
 
 use super::messages::Json;
-use super::session;
+use super::{outer_snapshots, session};
 use crate::Gateway;
 use crate::http::Failure;
 use crate::s3::{Arrival, OwnFiles, store_retained};
@@ -85,9 +85,9 @@ impl User {
     /// An admin manages quotas, policy and snapshots as root, whichever user it writes files as.
     pub async fn managed_inode(&self, path: &[u8]) -> FsResult<Inode> {
         if self.is_admin() {
-            self.fs.as_user(Cred::default()).inode(path).await
+            outer_snapshots::resolve(&self.fs.as_user(Cred::default()), path).await
         } else {
-            self.fs.inode(path).await
+            outer_snapshots::resolve(&self.fs, path).await
         }
     }
 }

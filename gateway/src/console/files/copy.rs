@@ -1,12 +1,16 @@
 //! Copying files and folders. A copy shares the chunks of its source, so no data passes through the gateway.
 
-use super::selection::{Destination, Selection, check_unused, progress};
+use super::check_new_path;
+use super::selection::{Destination, Selection, check_unused, paths_of, progress};
 use super::walk::{Node, READ, Walk, at, at_entry, require};
+use crate::console::actions::{Subject, title};
 use crate::console::messages::{Form, Json, Reply};
+use crate::console::request::request;
 use crate::console::user::User;
 use crate::files::{self, DIR_MODE, Draft, found, is_reserved, join};
 use crate::http::Failure;
 use crate::s3::{OwnFiles, Permissions};
+use dfs_client::history::Progress;
 use dfs_client::tree::{Copier, Original, TreeCopy, TreeError};
 use dfs_client::v1::{DirEntry, Kind, SetAttr};
 use dfs_client::{ErrorCode, FileSystem, FsError, FsResult, Inode, InodeNo};
@@ -21,24 +25,37 @@ pub struct Copied {
     skipped: u64,
 }
 
+request! {
+    pub struct Naming {
+        /// The name of the copy of a single entry. By default it has that of the entry.
+        new_name: Option<Vec<u8>>,
+    }
+}
+
 pub async fn copy_entries(
     user: User,
     Form(selection): Form<Selection>,
     Form(destination): Form<Destination>,
+    Form(Naming { new_name }): Form<Naming>,
 ) -> Reply<Copied> {
     let fs = &user.fs;
     let entries = selection.nodes(fs).await?;
     let dir = destination.open(fs, &entries).await?;
 
-    let mut names = Vec::new();
-    for entry in &entries {
-        names.push(choose_name(fs, entry, &dir).await?);
-    }
-    let skipped =
-        check(&entries, &dir).await.map_err(|error| Failure::from(error).after("Nothing was copied."))?;
+    let from = paths_of(&entries);
+    let title = title("Copying", &from);
+    let subject = Subject::Copy { from, to: dir.path.clone(), name: new_name.clone() };
+    let action = user.tenant.actions.begin(subject, title)?;
+    let counter = action.progress();
+
+    let names = choose_names(fs, &entries, &dir, new_name).await?;
+    let skipped = check(&entries, &dir, &counter).await;
+    let skipped = skipped.map_err(|error| Failure::from(error).after("Nothing was copied."))?;
+    counter.begin(Some(counter.stage().done - skipped));
 
     let paths = names.iter().map(|name| join(&dir.path, name)).collect();
-    user.store(paths, copy_all(FolderCopier(user.own_files.clone()), entries, dir, names)).await?;
+    let copier = FolderCopier { own_files: user.own_files.clone(), counter };
+    user.store(paths, copy_all(copier, entries, dir, names)).await?;
     Ok(Json(Copied { skipped }))
 }
 
@@ -55,6 +72,30 @@ async fn copy_all(
         }
     }
     Ok(())
+}
+
+async fn choose_names(
+    fs: &FileSystem,
+    entries: &[Node],
+    dir: &Node,
+    new_name: Option<Vec<u8>>,
+) -> Result<Vec<Vec<u8>>, Failure> {
+    let Some(name) = new_name else {
+        let mut names = Vec::new();
+        for entry in entries {
+            names.push(choose_name(fs, entry, dir).await?);
+        }
+        return Ok(names);
+    };
+
+    if entries.len() > 1 || name.is_empty() || name.contains(&b'/') {
+        return Err(Failure::bad_request("new_name: expected a name without a slash, for a single entry"));
+    }
+
+    let path = join(&dir.path, &name);
+    check_new_path(&path)?;
+    check_unused(fs, &path).await?;
+    Ok(vec![name])
 }
 
 /// A copy beside its source gets another name.
@@ -82,7 +123,7 @@ fn is_copied(kind: Kind) -> bool {
 }
 
 /// Checks that all is readable and fits the quota. Returns the number of special files.
-async fn check(entries: &[Node], dir: &Node) -> FsResult<u64> {
+async fn check(entries: &[Node], dir: &Node, counter: &Progress) -> FsResult<u64> {
     let mut bytes = 0_u64;
     let mut inodes = 0;
     let mut skipped = 0;
@@ -100,6 +141,7 @@ async fn check(entries: &[Node], dir: &Node) -> FsResult<u64> {
             skipped += u64::from(!is_copied(node.inode.attr().kind()));
         }
 
+        counter.advance(nodes.len());
         let Some(page) = walk.next().await? else { break };
         nodes = page.nodes(|entry| !is_reserved(&entry.name)).await?;
     }
@@ -120,7 +162,8 @@ async fn copy_tree(
     name: &[u8],
     created: &mut u64,
 ) -> FsResult<()> {
-    let folder = copy_inode(&top.inode, dir, name, &copier.0).await.map_err(at(&top.path))?;
+    let folder = copy_inode(&top.inode, dir, name, &copier.own_files).await.map_err(at(&top.path))?;
+    copier.counter.advance(1);
     let Some(top_copy) = folder else { return Ok(()) };
 
     let mut tree = TreeCopy::new(copier, &top.inode, &top.path, top_copy);
@@ -129,7 +172,10 @@ async fn copy_tree(
     filled.map_err(at_entry)
 }
 
-struct FolderCopier(OwnFiles);
+struct FolderCopier {
+    own_files: OwnFiles,
+    counter: Progress,
+}
 
 impl Copier for FolderCopier {
     type Dir = Inode;
@@ -146,7 +192,8 @@ impl Copier for FolderCopier {
     }
 
     async fn copy(&self, original: &Original, into: &Inode) -> Result<Option<Inode>, TreeError> {
-        let copy = copy_inode(&original.inode, into, &original.name, &self.0).await;
+        let copy = copy_inode(&original.inode, into, &original.name, &self.own_files).await;
+        self.counter.advance(1);
         copy.map_err(|cause| TreeError { path: original.path.clone(), cause })
     }
 }

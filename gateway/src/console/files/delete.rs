@@ -1,14 +1,17 @@
 //! Deleting files and whole folders.
 
 use super::check_new_path;
-use super::selection::{Selection, check_changeable, check_detachable, check_parents, find, progress};
+use super::selection::{
+    Selection, check_changeable, check_detachable, check_parents, find, paths_of, progress,
+};
 use super::walk::{Node, SEARCH, WRITE, Walk, at, at_entry};
+use crate::console::actions::{Subject, title};
 use crate::console::messages::{Form, Json, PathRequest, Reply};
 use crate::console::user::User;
 use crate::files::{parent, refuse_snapshots};
 use crate::http::{self, Failure};
 use crate::sorted_dirs::PARALLEL;
-use dfs_client::history::{Forecast, Loss};
+use dfs_client::history::{Forecast, Loss, Progress};
 use dfs_client::tree::TreeRemoval;
 use dfs_client::{FileSystem, FsResult, Inode, InodeNo};
 use futures::future::join_all;
@@ -20,13 +23,13 @@ fn is_root(path: &[u8]) -> bool {
     path.iter().all(|byte| *byte == b'/')
 }
 
-pub async fn delete(User { fs, .. }: User, Form(request): Form<PathRequest>) -> Reply {
+pub async fn delete(user: User, Form(request): Form<PathRequest>) -> Reply {
     if is_root(&request.path) {
         return Err(Failure::bad_request("The root cannot be deleted."));
     }
     check_new_path(&request.path)?;
 
-    delete_all(&fs, &[find(&fs, &request.path).await?]).await?;
+    delete_all(&user, &[find(&user.fs, &request.path).await?]).await?;
     Ok(Json(()))
 }
 
@@ -38,13 +41,13 @@ pub struct Deleted {
     tree: Option<u64>,
 }
 
-pub async fn delete_entries(User { fs, .. }: User, Form(selection): Form<Selection>) -> Reply<Vec<Deleted>> {
-    let entries = selection.nodes(&fs).await?;
-    let survey = delete_all(&fs, &entries).await?;
+pub async fn delete_entries(user: User, Form(selection): Form<Selection>) -> Reply<Vec<Deleted>> {
+    let entries = selection.nodes(&user.fs).await?;
+    let survey = delete_all(&user, &entries).await?;
 
     let mut deleted = Vec::new();
     for some in entries.chunks(PARALLEL) {
-        for result in join_all(some.iter().map(|entry| find_in_trash(&fs, entry))).await {
+        for result in join_all(some.iter().map(|entry| find_in_trash(&user.fs, entry))).await {
             deleted.push(result.map_err(|error| Failure::from(error).after("All entries were deleted."))?);
         }
     }
@@ -67,7 +70,8 @@ pub struct Outlook {
 }
 
 pub async fn check_entries(User { fs, .. }: User, Form(selection): Form<Selection>) -> Reply<Outlook> {
-    let Survey { forecast, losses, foreign, .. } = check(&fs, &selection.nodes(&fs).await?).await?;
+    let entries = selection.nodes(&fs).await?;
+    let Survey { forecast, losses, foreign, .. } = check(&fs, &entries, &Progress::default()).await?;
 
     let describe = |loss: &Loss| match loss {
         Loss::OlderHistory(_) => format!("The trash is full: {loss}."),
@@ -94,13 +98,20 @@ async fn find_in_trash(fs: &FileSystem, node: &Node) -> FsResult<Deleted> {
     })
 }
 
-async fn delete_all(fs: &FileSystem, entries: &[Node]) -> Result<Survey, Failure> {
-    let survey = check(fs, entries).await.map_err(|failure| failure.after("Nothing was deleted."))?;
+async fn delete_all(user: &User, entries: &[Node]) -> Result<Survey, Failure> {
+    let paths = paths_of(entries);
+    let title = title("Deleting", &paths);
+    let action = user.tenant.actions.begin(Subject::Delete(paths), title)?;
+    let counter = action.progress();
 
-    let fs = fs.for_tree_removal();
+    let survey = check(&user.fs, entries, &counter).await;
+    let survey = survey.map_err(|failure| failure.after("Nothing was deleted."))?;
+    counter.begin(Some(counter.stage().done));
+
+    let fs = user.fs.for_tree_removal();
     for (whole, entry) in entries.iter().enumerate() {
         let mut part = 0;
-        if let Err(error) = remove(&fs, entry, &mut part).await {
+        if let Err(error) = remove(&fs, entry, &mut part, &counter).await {
             return Err(Failure::from(error).after(progress("deleted", entries, whole, part)));
         }
     }
@@ -135,7 +146,7 @@ impl Survey {
 }
 
 /// Finds what the masters would refuse, and what the trash would keep.
-async fn check(fs: &FileSystem, entries: &[Node]) -> Result<Survey, Failure> {
+async fn check(fs: &FileSystem, entries: &[Node], counter: &Progress) -> Result<Survey, Failure> {
     let is_one_step = matches!(entries, [entry] if !entry.inode.is_dir());
     if !is_one_step {
         check_parents(fs, entries).await?;
@@ -145,7 +156,8 @@ async fn check(fs: &FileSystem, entries: &[Node]) -> Result<Survey, Failure> {
     for top in entries {
         let mut walk = Walk::default();
         check_folder(top, &mut walk).await.map_err(at(&top.path))?;
-        let mut is_whole = survey.add(fs, &fs.inode(parent(&top.path)).await?, top).await?;
+        let mut is_whole = survey.add(fs, &find(fs, parent(&top.path)).await?.inode, top).await?;
+        counter.advance(1);
 
         while let Some(page) = walk.next().await? {
             for entry in page.nodes(|_| true).await? {
@@ -153,6 +165,7 @@ async fn check(fs: &FileSystem, entries: &[Node]) -> Result<Survey, Failure> {
                 check_detachable(fs, &page.dir.inode, &entry)?;
                 check_folder(&entry, &mut walk).await.map_err(at(&entry.path))?;
                 is_whole &= survey.add(fs, &page.dir.inode, &entry).await?;
+                counter.advance(1);
             }
         }
         survey.is_whole.push(is_whole);
@@ -178,14 +191,20 @@ async fn check_folder(node: &Node, walk: &mut Walk) -> FsResult<()> {
 }
 
 /// Counts the names that it removes below the entry.
-async fn remove(fs: &FileSystem, top: &Node, removed: &mut u64) -> FsResult<()> {
+async fn remove(fs: &FileSystem, top: &Node, removed: &mut u64, counter: &Progress) -> FsResult<()> {
     if has_entries(top) {
         let dir = fs.inode_by_number(InodeNo(top.inode.attr().ino)).await?;
         let mut removal = TreeRemoval::new(&dir, &top.path);
-        let emptied = removal.run(Err).await;
+        let count = |_: Inode, _: &[u8], _| async {
+            counter.advance(1);
+            Ok(())
+        };
+        let emptied = removal.run_with(count, Err).await;
         *removed = removal.removed();
         emptied.map_err(at_entry)?;
     }
+
+    counter.advance(1);
     fs.remove(&top.path).await
 }
 

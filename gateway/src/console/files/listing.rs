@@ -53,7 +53,15 @@ pub struct Listing {
     /// The folder is part of a snapshot.
     snapshot: bool,
     /// Up to 100 unfinished uploads, with the bytes that have arrived.
-    uploads: Vec<Entry>,
+    uploads: Vec<Unfinished>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Unfinished {
+    #[serde(flatten)]
+    entry: Entry,
+    /// The user has begun it, and may discard it.
+    own: bool,
 }
 
 /// A place in a listing: the value that it is sorted by, and the name, with a slash for a folder.
@@ -140,10 +148,12 @@ pub async fn list(user: User, Form(mut request): Form<ListRequest>) -> Reply<Lis
 
     listing.total = order.dirs.len() + order.files.len();
     listing.entries = look_up(&dir, page.into_iter().map(|position| position.name).collect()).await?;
-    listing.uploads =
-        look_up(&dir, order.reserved.iter().take(PAGE).map(|at| names[*at].clone()).collect()).await?;
-    for upload in &mut listing.uploads {
-        upload.name = resumable::target_name(&upload.name).to_owned();
+
+    let parts = order.reserved.iter().take(PAGE).map(|at| names[*at].clone()).collect();
+    for (name, part) in children(&dir.inode, parts).await? {
+        let mut entry = Entry::new(&dir.path, &name, part.attr());
+        entry.name = resumable::target_name(&entry.name).to_owned();
+        listing.uploads.push(Unfinished { entry, own: resumable::is_own(&user.fs, &part) });
     }
     Ok(Json(listing))
 }

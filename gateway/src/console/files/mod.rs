@@ -18,6 +18,7 @@ mod walk;
 mod zip;
 
 pub use create::check_new_path;
+pub use search::Words;
 pub use selection::check_unused;
 pub use walk::{Node, Walk, at, is_shown};
 
@@ -49,5 +50,5 @@ pub fn routes(api: Api) -> Api {
         .put("/api/content", "Uploads a file in one request, and creates its folders.", create::upload)
         .get("/api/upload", "Says which piece a resumable upload needs next.", resumable::locate)
         .put("/api/upload", "Stores that piece. The last one gives the file its name.", resumable::store)
-        .post("/api/discard-upload", "Deletes an unfinished upload.", resumable::discard)
+        .post("/api/discard-upload", "Deletes an unfinished upload of the user.", resumable::discard)
 }

@@ -24,6 +24,7 @@ pub struct Properties {
     /// It has an access control list, and the group's bits limit the entries of that.
     acl: bool,
     created: Option<i64>,
+    modified: Option<i64>,
     /// Whether the user may change its mode and its policy.
     changeable: bool,
     /// 0: the cluster's default.
@@ -47,6 +48,7 @@ pub async fn describe(user: User, Form(request): Form<PathRequest>) -> Reply<Pro
         mode: format!("{:04o}", attr.mode),
         acl: attr.has_acl,
         created: millis(attr.btime),
+        modified: millis(attr.mtime),
         changeable: !is_read_only && (user.is_admin() || files::owns(&user.fs, &inode)),
         replicas: attr.replicas,
         min_replicas: attr.min_replicas,

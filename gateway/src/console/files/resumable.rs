@@ -99,18 +99,15 @@ impl Upload {
         let part = found(fs.inode(&part_path).await)?;
 
         // In a shared folder, another user could have prepared the name.
-        let is_own = |part: &Inode| {
+        let is_intact = |part: &Inode| {
             let attr = part.attr();
             // Root gives a complete part to the owner of the replaced file, and may be interrupted then.
             let is_handed_over = fs.cred().is_root()
                 && attr.size == size
                 && replaced.as_ref().is_some_and(|old| old.attr().uid == attr.uid);
-            part.is_file()
-                && (attr.uid == fs.cred().uid || is_handed_over)
-                && attr.nlink == 1
-                && attr.size <= size
+            part.is_file() && (is_own(&fs, part) || is_handed_over) && attr.nlink == 1 && attr.size <= size
         };
-        if !part.iter().all(is_own) {
+        if !part.iter().all(is_intact) {
             return Err(Failure::bad_request("The unfinished upload of this file was changed: discard it."));
         }
         Ok(Self { fs, target, size, part_path, part, replaced })
@@ -223,12 +220,22 @@ async fn receive(file: &File, mut range: Range<u64>, body: Body) -> Result<(), F
     if range.is_empty() { Ok(()) } else { Err(Failure::UploadInterrupted(None)) }
 }
 
+pub fn is_own(fs: &FileSystem, part: &Inode) -> bool {
+    part.attr().uid == fs.cred().uid
+}
+
 pub async fn discard(user: User, Form(request): Form<PathRequest>) -> Reply {
     let (dir, name) = files::split(&request.path);
     if !name.starts_with(PART_PREFIX.as_bytes()) {
         return Err(Failure::bad_request("path: expected that of an entry in a listing's `uploads`"));
     }
-    user.fs.inode(dir).await?.unlink(name).await?;
+
+    let dir = user.fs.inode(dir).await?;
+    if !is_own(&user.fs, &dir.child(name).await?) {
+        return Err(Failure::new(StatusCode::FORBIDDEN, "Only the user who began an upload can discard it."));
+    }
+
+    dir.unlink(name).await?;
     Ok(Json(()))
 }
 

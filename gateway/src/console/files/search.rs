@@ -36,24 +36,28 @@ pub struct Matches {
     unreadable: u64,
 }
 
-struct Words(Vec<String>);
+pub struct Words(Vec<String>);
 
 impl Words {
+    pub fn of_request(text: &str) -> Result<Self, Failure> {
+        if !(1..=TEXT_MAX).contains(&text.len()) {
+            return Err(Failure::bad_request(format!("text: expected 1 to {TEXT_MAX} bytes")));
+        }
+        Ok(Self::parse(text))
+    }
+
     fn parse(text: &str) -> Self {
         Self(fold(text.as_bytes()).replace('*', " ").split_whitespace().map(str::to_owned).collect())
     }
 
-    fn are_in(&self, name: &[u8]) -> bool {
+    pub fn are_in(&self, name: &[u8]) -> bool {
         let name = fold(name);
         self.0.iter().all(|word| name.contains(word))
     }
 }
 
 pub async fn search(user: User, Form(request): Form<SearchRequest>) -> Reply<Matches> {
-    if !(1..=TEXT_MAX).contains(&request.text.len()) {
-        return Err(Failure::bad_request(format!("text: expected 1 to {TEXT_MAX} bytes")));
-    }
-    let words = Words::parse(&request.text);
+    let words = Words::of_request(&request.text)?;
     let top = find(&user.fs, &request.path).await?;
     top.inode.check_listable().await.map_err(at(&top.path))?;
 

@@ -3,6 +3,7 @@
 use super::check_new_path;
 use super::walk::{Node, SEARCH, WRITE, at, require};
 use crate::console::messages::text;
+use crate::console::outer_snapshots;
 use crate::console::request::request;
 use crate::files::{self, found, is_within, join};
 use crate::http::Failure;
@@ -20,7 +21,7 @@ pub fn normalize(path: &[u8]) -> Vec<u8> {
 }
 
 pub async fn find(fs: &FileSystem, path: &[u8]) -> FsResult<Node> {
-    Ok(Node { inode: fs.inode(path).await?, path: normalize(path) })
+    Ok(Node { inode: outer_snapshots::resolve(fs, path).await?, path: normalize(path) })
 }
 
 request! {
@@ -124,13 +125,17 @@ pub async fn check_parents(fs: &FileSystem, entries: &[Node]) -> FsResult<()> {
     let mut checked = None;
     for entry in entries {
         let path = files::parent(&entry.path);
-        let dir = fs.inode(path).await?;
+        let dir = find(fs, path).await?.inode;
         if checked.replace(path) != Some(path) {
             check_changeable(&dir).await.map_err(at(path))?;
         }
         check_detachable(fs, &dir, entry)?;
     }
     Ok(())
+}
+
+pub fn paths_of(entries: &[Node]) -> Vec<Vec<u8>> {
+    entries.iter().map(|entry| entry.path.clone()).collect()
 }
 
 /// Says how far an action has come: it has finished `whole` of the entries, and `part` names of the next.

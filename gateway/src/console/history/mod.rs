@@ -1,7 +1,12 @@
 //! The trash, and the earlier states of an inode: a file's versions, or a folder's snapshots.
 
+mod above;
+mod finding;
+mod purge;
+mod removed_tree;
 mod trash;
 
+use super::actions::{Subject, title};
 use super::api::Api;
 use super::messages::{Form, Json, PathRequest, Reply, millis, text};
 use super::request::request;
@@ -20,9 +25,13 @@ const FAILURES_SHOWN: usize = 10;
 pub fn routes(api: Api) -> Api {
     api.section("Undo")
         .get("/api/trash", "Lists a page of the user's trash, the newest first.", trash::list)
+        .get("/api/search-trash", "Finds names in the trash, also in removed folders.", finding::search)
+        .get("/api/removed-folder", "Lists a page of what was removed with a folder.", finding::open_folder)
         .post("/api/restore-trash", "Restores from the trash. It replaces nothing.", trash::restore)
-        .post("/api/empty-trash", "Deletes entries of the trash for good.", trash::empty)
+        .post("/api/empty-trash", "Deletes entries of the trash for good.", purge::empty)
+        .post("/api/purge-trash", "Deletes one file or folder of the trash for good.", purge::purge_tree)
         .get("/api/history", "Lists a file's versions or a folder's snapshots, the newest first.", list)
+        .get("/api/snapshots-above", "Finds a folder in the snapshots of those above it.", list_above)
         .post("/api/restore", "Restores a version or a snapshot. Newer files stay.", restore)
         .post("/api/create-snapshot", "Takes a snapshot of a folder.", create_snapshot)
         .post("/api/delete-snapshot", "Deletes a snapshot.", delete_snapshot)
@@ -99,10 +108,42 @@ pub async fn list(user: User, Form(request): Form<PathRequest>) -> Reply<History
     Ok(Json(History { dir: live.is_dir(), entries: entries.collect() }))
 }
 
+#[derive(Serialize, JsonSchema)]
+pub struct SnapshotAbove {
+    name: String,
+    created: Option<i64>,
+    /// For display: the folder of which it was taken. Null: that is above the user's root.
+    folder: Option<String>,
+    /// The folder as it is in the snapshot. Percent-encoded.
+    path: String,
+}
+
+pub async fn list_above(user: User, Form(request): Form<PathRequest>) -> Reply<Vec<SnapshotAbove>> {
+    user.fs.inode(&request.path).await?.check_listable().await?;
+    let all = above::list(&user.fs, &request.path).await?;
+
+    let described = all.iter().map(|found| SnapshotAbove {
+        name: text(&found.snapshot.name),
+        created: millis(found.snapshot.created),
+        folder: found.folder.as_deref().map(text),
+        path: http::encode(&found.path),
+    });
+    Ok(Json(described.collect()))
+}
+
+fn no_longer_kept() -> Failure {
+    Failure::new(StatusCode::NOT_FOUND, "This version or snapshot does not exist any more.")
+}
+
+async fn find_above(user: &User, path: &[u8], from: &[u8]) -> Result<Inode, Failure> {
+    let all = above::list(&user.fs, path).await?;
+    Ok(all.into_iter().find(|found| found.path == from).ok_or_else(no_longer_kept)?.inode)
+}
+
 pub async fn find_earlier(live: &Inode, id: &[u8]) -> Result<Inode, Failure> {
     match live.history().await?.into_iter().find(|(snapshot, _)| id_of(snapshot) == id) {
         Some((_, inode)) => Ok(inode),
-        None => Err(Failure::new(StatusCode::NOT_FOUND, "This version or snapshot does not exist any more.")),
+        None => Err(no_longer_kept()),
     }
 }
 
@@ -124,15 +165,32 @@ request! {
     }
 }
 
+request! {
+    pub struct Source {
+        /// In place of `id`: a `path` from `/api/snapshots-above`.
+        from: Option<Vec<u8>>,
+    }
+}
+
 pub async fn restore(
     user: User,
     Form(request): Form<SnapshotRequest>,
+    Form(Source { from }): Form<Source>,
     Form(Consent { force, reopen }): Form<Consent>,
 ) -> Reply<RestoreReport> {
     let live = user.fs.inode(&request.path).await?;
-    let earlier = find_earlier(&live, &request.id).await?;
+    let earlier = match from {
+        None => find_earlier(&live, &request.id).await?,
+        Some(from) if request.id.is_empty() && live.is_dir() => {
+            find_above(&user, &request.path, &from).await?
+        }
+        Some(_) => return Err(Failure::bad_request("`from` is for a folder, and excludes `id`.")),
+    };
+
+    let subject = Subject::Restore(request.path.clone());
+    let action = user.tenant.actions.begin(subject, title("Restoring", &[&request.path]))?;
     let options = RestoreOptions { force, reopen, ..RestoreOptions::default() };
-    let result = report(live.restore_with(&earlier, options).await);
+    let result = report(action.progress().observe(live.restore_with(&earlier, options)).await);
 
     let Err(failure) = result else { return result };
     if live.is_file() && user.fs.stat(&request.path).await.is_ok_and(|now| now.mtime != live.attr().mtime) {

@@ -1,29 +1,28 @@
-//! The trash: listing, restoring and emptying.
+//! The trash: listing and restoring.
 
 use super::{RestoreReport, report};
+use crate::console::actions::{Subject, title};
 use crate::console::files::{check_new_path, check_unused};
 use crate::console::messages::{Form, Json, Reply, millis, text};
 use crate::console::request::request;
 use crate::console::user::User;
 use crate::http::{self, Failure, Field};
+use dfs_client::FsResult;
 use dfs_client::history::{Selection, TrashListing};
-use dfs_client::v1::alert::Rule;
 use dfs_client::v1::{Kind, TrashEntry};
-use dfs_client::{FileSystem, FsResult};
-use hyper::StatusCode;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-const PAGE: usize = 100;
+pub const PAGE: usize = 100;
 /// How many entries are counted from the start of a page on.
 const COUNTED: usize = 1000;
 
 request! {
     pub struct Scope {
         /// Only entries at and below this path.
-        path: Vec<u8>,
+        pub path: Vec<u8>,
         /// Only entries with a lower id, which were deleted earlier.
-        before: Field<u64>,
+        pub before: Field<u64>,
     }
 }
 
@@ -47,7 +46,7 @@ pub struct Trash {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct Removed {
+pub struct Removed {
     id: u64,
     /// The whole path, for display.
     name: String,
@@ -73,7 +72,7 @@ impl From<&TrashEntry> for Removed {
 }
 
 /// Returns how many entries it has skipped.
-async fn skip(listing: &mut TrashListing, most: usize) -> FsResult<usize> {
+pub async fn skip(listing: &mut TrashListing, most: usize) -> FsResult<usize> {
     let mut skipped = 0;
     while let count @ 1.. = listing.read(COUNTED.min(most - skipped)).await?.len() {
         skipped += count;
@@ -108,76 +107,26 @@ request! {
     }
 }
 
-pub async fn restore(User { fs, .. }: User, Form(request): Form<RestoreRequest>) -> Reply<RestoreReport> {
-    let path = &request.path;
-    let outcome = match (request.tree?, &request.to) {
+pub async fn restore(user: User, Form(request): Form<RestoreRequest>) -> Reply<RestoreReport> {
+    let RestoreRequest { path, id, tree, to } = request;
+    let id = id?;
+    let tree = tree?;
+    let subject = Subject::Trash { path: path.clone(), number: tree.or(id) };
+    let action = user.tenant.actions.begin(subject, title("Restoring", &[&path]))?;
+
+    let fs = &user.fs;
+    let progress = action.progress();
+    let outcome = match (tree, &to) {
         (Some(number), Some(to)) => {
             check_new_path(to)?;
-            check_unused(&fs, to).await?;
-            fs.restore_trash_as(path, number, to).await
+            check_unused(fs, to).await?;
+            progress.observe(fs.restore_trash_as(&path, number, to)).await
         }
-        (Some(number), None) => fs.restore_trash_tree(path, number).await,
-        (None, None) => fs.restore_trash(path, request.id?.map_or(Selection::Latest, Selection::One)).await,
+        (Some(number), None) => progress.observe(fs.restore_trash_tree(&path, number)).await,
+        (None, None) => {
+            progress.observe(fs.restore_trash(&path, id.map_or(Selection::Latest, Selection::One))).await
+        }
         (None, Some(_)) => return Err(Failure::bad_request("`to` needs `tree`.")),
     };
     report(outcome)
-}
-
-#[derive(Serialize, JsonSchema)]
-pub struct Purged {
-    /// The number of files and folders.
-    purged: usize,
-}
-
-/// The masters would let an admin delete what an alert protects.
-async fn refuse_during_alert(user: &User) -> Result<(), Failure> {
-    let Ok(admin) = user.admin() else { return Ok(()) };
-    if admin.alerts().await?.iter().any(|alert| alert.open && alert.rule() == Rule::MassChange) {
-        let line =
-            "An alert on a mass change is open, and the trash may have the only copies. Clear it first.";
-        return Err(Failure::new(StatusCode::CONFLICT, line));
-    }
-    Ok(())
-}
-
-pub async fn empty(user: User, Form(scope): Form<Scope>) -> Reply<Purged> {
-    if !scope.path.starts_with(b"/") {
-        return Err(Failure::bad_request("path: expected a folder, or / for the whole trash"));
-    }
-
-    refuse_during_alert(&user).await?;
-    let fs = user.fs;
-
-    // What others delete meanwhile stays.
-    let newest = fs.list_trash(&scope.path).newest_first().read(1).await?;
-    let end = newest.first().and_then(|entry| entry.key).map_or(0, |key| key.number + 1);
-    let end = end.min(scope.before?.unwrap_or(end));
-    let listing = || fs.list_trash(&scope.path).before(end);
-
-    let mut sent = 0;
-    let left = async {
-        purge(&fs, listing(), &mut sent).await?;
-        skip(&mut listing(), usize::MAX).await
-    };
-    let left = left.await.map_err(|error| Failure::from(error).after(format!("{sent} deleted for good.")))?;
-
-    let purged = sent.saturating_sub(left);
-    if left > 0 {
-        let line = format!("{purged} deleted for good. {left} stay until an admin clears the alert on them.");
-        return Err(Failure::new(StatusCode::CONFLICT, line));
-    }
-    Ok(Json(Purged { purged }))
-}
-
-async fn purge(fs: &FileSystem, mut listing: TrashListing, sent: &mut usize) -> FsResult<()> {
-    loop {
-        let entries = listing.read(dfs_proto::tree::PURGE_MAX).await?;
-        let keys: Vec<_> = entries.iter().filter_map(|entry| entry.key).collect();
-        if keys.is_empty() {
-            return Ok(());
-        }
-
-        fs.purge_trash(&keys).await?;
-        *sent += keys.len();
-    }
 }

@@ -45,6 +45,10 @@ pub struct Connection {
     mounts: Vec<MountCredential>,
     /// Why this identity can create no mount credential.
     mount_refusal: Option<String>,
+    /// The uid that the user of a mount must have on its computer. Null: the identity can act as any user.
+    uid: Option<u32>,
+    /// The group of that user's new files.
+    gid: Option<u32>,
     /// Null if it is not served.
     s3: Option<Endpoint>,
     /// Null if it is not served.
@@ -78,6 +82,8 @@ pub async fn describe(
         replaceable: state.is_replaceable,
         mounts: mounts.collect(),
         mount_refusal: Some(state.mount_refusal).filter(|line| !line.is_empty()),
+        uid: own.identity.user.as_ref().map(|user| user.uid),
+        gid: own.identity.user.as_ref().map(|user| user.gid),
         commands: ClientCommands::new(&own.identity.name, key, s3.as_ref(), webdav.as_ref()),
         s3,
         webdav,

@@ -3,6 +3,7 @@
 use super::address::Address;
 use super::target::{self, LinkProblem, Target};
 use crate::console::messages::{Form, Json, Reply, text};
+use crate::console::outer_snapshots;
 use crate::console::request::{Seconds, Value, request};
 use crate::console::user::User;
 use crate::http::{self, Failure, Field};
@@ -52,8 +53,10 @@ request! {
 pub struct ShareLink {
     /// Its address on any gateway's console.
     url: String,
-    /// When it ends, in milliseconds since 1970.
+    /// When it ends, in milliseconds since 1970. That is no later than the identity does.
     expires: u64,
+    /// It ends earlier than was asked for, because the identity does.
+    shortened: bool,
     /// By this it is listed and withdrawn.
     id: Option<String>,
 }
@@ -65,6 +68,11 @@ fn lifetime_ms(lifetime: Option<Seconds>) -> Result<u64, Failure> {
     }
 }
 
+/// A link works only as long as its identity does.
+fn end_of(link: &ShareLinkRow, owner: &IdentityRow) -> u64 {
+    if owner.expires_ms == 0 { link.expires_ms } else { link.expires_ms.min(owner.expires_ms) }
+}
+
 pub async fn create(
     user: User,
     Extension(caller): Extension<Arc<Caller>>,
@@ -74,7 +82,7 @@ pub async fn create(
     let key = caller.proved_key()?;
 
     // A link to what the user cannot read would not work.
-    let inode = user.fs.inode(&path).await?;
+    let inode = outer_snapshots::resolve(&user.fs, &path).await?;
     inode.read().await?;
     let ino = inode.attr().ino;
     let lifetime_ms = lifetime_ms(expires?)?;
@@ -92,7 +100,8 @@ pub async fn create(
 
     let row = user.tenant.delegation.admin.create_link(request).await?;
     let url = Address::of_row(&row).url(key, row.expires_ms);
-    Ok(Json(ShareLink { url, expires: row.expires_ms, id: row.id.map(format_id) }))
+    let expires = end_of(&row, &user.tenant.delegation.identity);
+    Ok(Json(ShareLink { url, expires, shortened: expires < row.expires_ms, id: row.id.map(format_id) }))
 }
 
 request! {
@@ -137,14 +146,14 @@ pub struct LinkListing {
 }
 
 impl ListedLink {
-    fn new(row: &ShareLinkRow, owner: &str, path: &[u8]) -> Self {
+    fn new(row: &ShareLinkRow, owner: &IdentityRow, path: &[u8]) -> Self {
         Self {
             id: format_id(row.id.unwrap_or_default()),
-            owner: owner.to_owned(),
+            owner: owner.name.clone(),
             name: text(path),
             path: http::encode(path),
             created: row.created_ms,
-            expires: row.expires_ms,
+            expires: end_of(row, owner),
             has_password: !row.password_hash.is_empty(),
             url: None,
             problem: None,
@@ -162,10 +171,10 @@ async fn describe(
     let owner_id = row.id.unwrap_or_default().identity;
     if let Some(owner) = all.iter().find(|owner| owner.id == owner_id && owner.id != own.id) {
         let path = files::join(&owner.path, row.path.strip_prefix(b"/").unwrap_or(&row.path));
-        return Ok(ListedLink::new(row, &owner.name, &path));
+        return Ok(ListedLink::new(row, owner, &path));
     }
 
-    let mut link = ListedLink::new(row, &own.name, &row.path);
+    let mut link = ListedLink::new(row, own, &row.path);
     link.url = Some(Address::of_row(row).url(key, row.expires_ms));
     if let Target::Problem(problem) = target::find(&user.fs, &row.path, Some(row.ino)).await? {
         link.problem = Some(problem);

@@ -1,5 +1,6 @@
 //! The file behind a link.
 
+use crate::console::outer_snapshots;
 use crate::files::found;
 use dfs_client::{ErrorCode, FileSystem, FsResult, Inode};
 use schemars::JsonSchema;
@@ -22,7 +23,7 @@ pub enum Target {
 /// Inode numbers are never used again. The handle keeps to the inode, whatever happens to the name next.
 pub async fn find(fs: &FileSystem, path: &[u8], ino: Option<u64>) -> FsResult<Target> {
     let open = async {
-        let inode = fs.inode(path).await?;
+        let inode = outer_snapshots::resolve(fs, path).await?;
         if !inode.is_file() || ino.is_some_and(|ino| ino != inode.attr().ino) {
             return Ok(Target::Problem(LinkProblem::Replaced));
         }

@@ -112,7 +112,7 @@ async fn write(
     mut zip: Writer,
 ) -> Result<(), writer::Error> {
     for node in &mut nodes {
-        node.inode = fs.inode(&node.path).await?;
+        *node = find(fs, &node.path).await?;
     }
 
     let mut walk = Walk::default();
