@@ -6,8 +6,8 @@
 const IDENTITY_HEADER = "X-DFS-Identity";
 /** @type {Record<string, string>} Those of every request. */
 export const HEADERS = { "X-DFS-Console": "1" };
-const ENCODED = ["path", "to", "id", "after"];
-const TIMEOUT_MS = 600_000;
+const ENCODED = ["path", "to", "from", "id", "after"];
+export const TIMEOUT_MS = 600_000;
 const NO_ANSWER = "The gateway does not answer.";
 
 /**
@@ -96,10 +96,11 @@ export const get = async (name, values = {}) => (await request(`/api/${name}?${q
  * @template {keyof Commands} Name
  * @param {Name} name
  * @param {Values} [values]
+ * @param {AbortSignal} [signal] in place of the timeout
  * @returns {Promise<Commands[Name]>}
  */
-export const post = async (name, values = {}) => {
-  const options = { method: "POST", body: query(values) };
+export const post = async (name, values = {}, signal = AbortSignal.timeout(TIMEOUT_MS)) => {
+  const options = { method: "POST", body: query(values), signal };
   return (await request(`/api/${name}`, options)).json();
 };
 

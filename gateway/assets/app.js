@@ -4,10 +4,12 @@ import { adminPages, userPages } from "./access/pages.js";
 import { bindIdentity, post, statusOf } from "./api.js";
 import { files } from "./files/page.js";
 import { space } from "./files/space.js";
+import { carryOver } from "./kept.js";
 import { outage, pages as operations, sessionOrOutage } from "./operations/pages.js";
+import { followActions } from "./progress.js";
 import { storage } from "./storage.js";
 import { trash } from "./trash.js";
-import { button, errorBox, field, form, h, icon, iconButton, link, reload } from "./ui.js";
+import { button, errorBox, field, form, guardDoubleClicks, h, icon, iconButton, link, reload } from "./ui.js";
 
 /** @import { Route } from "./ui.js" */
 
@@ -17,6 +19,8 @@ const [sidebar, main] = ["sidebar", "page"].map(
 const brand = () => h("div.brand", {}, h("img", { src: "/icon.svg", alt: "", width: 28 }), "dfs");
 const title = (/** @type {string} */ page) => page[0].toUpperCase() + page.slice(1);
 let shown = new AbortController();
+/** @type {{address: string, content: Element} | undefined} The last page that could be shown. */
+let drawn;
 
 /** @param {string | null} [theme] */
 function setTheme(theme = localStorage.getItem("theme")) {
@@ -27,6 +31,7 @@ function setTheme(theme = localStorage.getItem("theme")) {
 
 function signIn() {
   shown.abort();
+  drawn = undefined;
   for (const open of document.querySelectorAll("dialog")) open.close();
   sidebar.hidden = true;
   main.ariaBusy = null;
@@ -60,6 +65,16 @@ const failure = (error) =>
     h("p", {}, button("Try again", reload)),
   );
 
+/** @param {Element} content */
+function draw(content) {
+  if (!drawn) followActions();
+  const focused = drawn?.address === location.hash ? carryOver(drawn.content, content) : undefined;
+  drawn = { address: location.hash, content };
+
+  main.replaceChildren(content);
+  if (!document.querySelector("dialog[open]")) (focused ?? main).focus({ preventScroll: true });
+}
+
 async function show() {
   shown.abort();
   const { signal } = (shown = new AbortController());
@@ -72,7 +87,7 @@ async function show() {
     signal.throwIfAborted();
     if (!bindIdentity(user.name)) return location.assign("/");
 
-    /** @type {Record<string, (route: Route) => Promise<Node>>} */
+    /** @type {Record<string, (route: Route) => Promise<Element>>} */
     const pages = {
       files,
       space,
@@ -117,8 +132,7 @@ async function show() {
       signal,
     });
     signal.throwIfAborted();
-    main.replaceChildren(content);
-    if (!document.querySelector("dialog[open]")) main.focus({ preventScroll: true });
+    draw(content);
   } catch (error) {
     const content = !user && statusOf(error) === 503 ? await outage(error) : failure(error);
     if (!signal.aborted) main.replaceChildren(content);
@@ -132,5 +146,6 @@ addEventListener("hashchange", () => {
 });
 addEventListener("reload", show);
 addEventListener("signed-out", signIn);
+guardDoubleClicks();
 setTheme();
 show();

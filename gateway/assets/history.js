@@ -1,6 +1,7 @@
 // The lists of versions and snapshots.
 
 import { contentUrl, decodePath, encodePath, get, join, post } from "./api.js";
+import { run } from "./progress.js";
 import {
   askingBeforeLoss,
   badge,
@@ -17,15 +18,31 @@ import {
   time,
 } from "./ui.js";
 
+/** @import { Values } from "./api.js" */
 /** @import { Commands } from "./responses.js" */
+/** @import { Columns } from "./ui.js" */
+
+/** @type {Columns} */
+const COLUMNS = [
+  ["Name", "wide"],
+  ["Taken", "faint"],
+  ["Actions", "right"],
+];
 
 /**
- * A file's versions, or a folder's snapshots.
+ * @param {string} name
+ * @param {string} path
+ */
+const snapshotLink = (name, path) => h("a", { href: link("files", path), onclick: closeDialogs }, name);
+
+/**
+ * A file's versions, or a folder's snapshots and those above it.
  * @param {string} path
  * @param {boolean} writable
  */
 export async function historyOf(path, writable) {
   const { dir, entries } = await get("history", { path });
+  const above = dir ? await get("snapshots-above", { path }) : [];
 
   /**
    * @param {keyof Commands} call
@@ -40,9 +57,9 @@ export async function historyOf(path, writable) {
   const effect = dir
     ? "Changed and deleted files return to their state in the snapshot. Newer files stay, and so do permissions that were narrowed since."
     : "The current content is kept as a version.";
-  const restore = (/** @type {string} */ id) =>
+  const restore = (/** @type {Values} */ source) =>
     askingBeforeLoss("Restore", async (force) => {
-      const { kept_closed: closed } = await post("restore", { path, id, force });
+      const { kept_closed: closed } = await run("restore", { path, ...source, force });
       const note = dir
         ? ` Permissions stay narrower than in the snapshot for ${count(closed, "item")}.`
         : " The file is now closed to those who could not read that version.";
@@ -50,15 +67,22 @@ export async function historyOf(path, writable) {
       notify(`Restored.${closed ? note : ""}`);
     });
 
+  /**
+   * @param {string} name
+   * @param {Values} source
+   */
+  function restoreButton(name, source) {
+    const title = dir ? `Restore ${decodePath(path)} from snapshot ${name}?` : `Restore version ${name}?`;
+    return button("Restore", () => dialog(title, effect, "Restore", () => restore(source)));
+  }
+
   const rows = entries.map(({ id, name, created, locked_until: locked, size: bytes }) => [
     dir
-      ? h("a", { href: link("files", join(path, `.snapshots/${id}`)), onclick: closeDialogs }, name)
+      ? snapshotLink(name, join(path, `.snapshots/${id}`))
       : h("a", { href: contentUrl({ path, id }), download: "" }, `Version ${name} (${size(bytes)})`),
     time(created),
     writable && [
-      button("Restore", () =>
-        dialog(`Restore ${dir ? "snapshot" : "version"} ${name}?`, effect, "Restore", () => restore(id)),
-      ),
+      restoreButton(name, { id }),
       dir &&
         ((locked ?? 0) > Date.now()
           ? badge("", "locked")
@@ -69,6 +93,11 @@ export async function historyOf(path, writable) {
             )),
     ],
   ]);
+  const rowsAbove = above.map(({ name, created, folder, path: from }) => [
+    [snapshotLink(name, from), folder && h("small", {}, ` of ${folder}`)],
+    time(created),
+    writable && restoreButton(name, { from }),
+  ]);
   const take = () =>
     dialog(
       "Take a snapshot",
@@ -77,17 +106,12 @@ export async function historyOf(path, writable) {
       ({ name }) => change("create-snapshot", encodePath(name), "Snapshot taken."),
     );
 
+  const none = `This folder has no snapshots${above.length ? " of its own" : ""}.`;
   return [
-    table(
-      [
-        ["Name", "wide"],
-        ["Taken", "faint"],
-        ["Actions", "right"],
-      ],
-      rows,
-      dir ? "This folder has no snapshots." : "No versions of this file are kept.",
-    ),
+    table(COLUMNS, rows, dir ? none : "No versions of this file are kept."),
     dir && writable && h("p", {}, button("Take a snapshot", take)),
+    above.length > 0 &&
+      h("section", {}, h("h3", {}, "Snapshots of the folders above"), table(COLUMNS, rowsAbove, "")),
   ];
 }
 

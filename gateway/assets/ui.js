@@ -142,8 +142,32 @@ export function notify(message, undo) {
   if (!isError) setTimeout(() => notice.remove(), undo ? UNDO_MS : NOTICE_MS);
 }
 
-/** @param {() => unknown} action */
-const reporting = (action) => () => Promise.resolve().then(action).catch(notify);
+/**
+ * A click handler that shows the action's error, and ignores clicks while the action runs.
+ * @param {() => unknown} action
+ */
+function reporting(action) {
+  let isRunning = false;
+  return async () => {
+    if (isRunning) return;
+    isRunning = true;
+    await Promise.resolve().then(action).catch(notify);
+    isRunning = false;
+  };
+}
+
+/** The second half of a double click must not reach a button or a link that has moved under the pointer. */
+export function guardDoubleClicks() {
+  let /** @type {Element | null} */ first = null;
+  const guard = (/** @type {MouseEvent} */ event) => {
+    const control = /** @type {Element} */ (event.target).closest("button, a");
+    if (event.detail < 2) first = control;
+    if (!control || control === first) return;
+    event.preventDefault();
+    event.stopPropagation();
+  };
+  addEventListener("click", guard, { capture: true });
+}
 
 /**
  * @param {unknown} label
@@ -242,14 +266,15 @@ export const closeDialogs = () => document.querySelectorAll("dialog").forEach((o
  * The page's heading, with a link for each folder of its path.
  * @param {string} title
  * @param {Route} route
+ * @param {(levels: number) => import("./api.js").Values} [optionsAbove] of the link that leads so far up
  */
-export function heading(title, { page, path }) {
+export function heading(title, { page, path }, optionsAbove = () => ({})) {
   const names = path.split("/").filter(Boolean);
   const parts = [title, ...names.map(decodePath)];
   const above = parts
     .slice(0, -1)
     .map((name, at) => [
-      h("a", { href: link(page, `/${names.slice(0, at).join("/")}`) }, name),
+      h("a", { href: link(page, `/${names.slice(0, at).join("/")}`, optionsAbove(names.length - at)) }, name),
       h("span.faint", {}, " / "),
     ]);
   return h("h1", {}, above, parts.at(-1));
@@ -297,6 +322,25 @@ export function form(style, submit, ...content) {
   });
   return node;
 }
+
+/**
+ * Sets the option `search` of the page's address.
+ * @param {Route} route
+ * @param {string} label
+ */
+export const searchForm = ({ page, path, options }, label) =>
+  form(
+    "row.grow.search",
+    (fields) => location.assign(link(page, path, { ...options, search: fields.search.trim() || false })),
+    h("input.grow", {
+      type: "search",
+      name: "search",
+      value: options.search,
+      placeholder: label,
+      "aria-label": label,
+    }),
+    h("button", {}, "Search"),
+  );
 
 /**
  * A modal dialog. Resolves when it closes, to whether its action was taken. The gateway does not stop an

@@ -25,7 +25,25 @@ const replaceSecret = () =>
     () => post("replace-secret").then(() => notify("You have a new secret key.")),
   );
 
-const createMount = () =>
+/**
+ * The kernel checks permissions by the numbers of the computer's own users.
+ * @param {Connection} connection
+ */
+const uidNote = ({ uid, gid }) =>
+  uid === null
+    ? h("p", {}, "Each user of the mount acts with the uid that they have on that computer.")
+    : h(
+        "p",
+        {},
+        "Mount as a user with ",
+        h("strong", {}, `uid ${uid}`),
+        `: your files belong to uid ${uid} and gid ${gid}, and the computer treats any other user as a stranger to them. `,
+        h("code", {}, "id -u"),
+        " prints your uid there.",
+      );
+
+/** @param {Connection} connection */
+const createMount = (connection) =>
   dialog(
     "New mount credential",
     field("Computer", "label", { required: true, maxlength: 24, placeholder: "such as laptop" }),
@@ -36,6 +54,7 @@ const createMount = () =>
         h("p", {}, "Save this file now, and keep it private. There is no other copy."),
         download,
         h("div", {}, "Then run this in its folder:", command("mounting", created.command)),
+        uidNote(connection),
       ]);
     },
   );
@@ -47,7 +66,8 @@ const revokeMount = (name) =>
   );
 
 /** @param {Connection} connection */
-function mountCard({ mounts, mount_refusal: refusal, commands }) {
+function mountCard(connection) {
+  const { mounts, mount_refusal: refusal, commands } = connection;
   const rows = mounts.map((mount) => [
     mount.name,
     time(mount.created),
@@ -64,8 +84,14 @@ function mountCard({ mounts, mount_refusal: refusal, commands }) {
 
   return card(
     "",
-    h("div.row", {}, h("h2", {}, "Mount"), canCreate && button("New mount credential", createMount)),
+    h(
+      "div.row",
+      {},
+      h("h2", {}, "Mount"),
+      canCreate && button("New mount credential", () => createMount(connection)),
+    ),
     h("p.faint", {}, `Your files as a folder on Linux. ${source} Run this in the credential's folder.`),
+    uidNote(connection),
     command("mounting", newest?.command ?? commands.mount),
     newest &&
       table(

@@ -23,7 +23,7 @@ export function share({ name, path }) {
   ];
 
   return dialog(`Share ${name}`, inputs, "Create link", async (fields) => {
-    const { url, expires } = await post("share", { ...fields, path });
+    const { url, expires, shortened } = await post("share", { ...fields, path });
     const needs = fields.password ? "this link and its password" : "this link";
     dialog(`${name} is shared`, [
       copyField("Link", location.origin + url),
@@ -31,6 +31,7 @@ export function share({ name, path }) {
         "p",
         {},
         `Anyone with ${needs} can download the file until ${time(expires)}. `,
+        shortened && "Your identity expires then, and no link outlasts it. ",
         "You can withdraw it on the page Links.",
       ),
     ]);

@@ -3,10 +3,11 @@
 import { share } from "../access/links.js";
 import { contentUrl, decodePath, encodePath, join, parent, post, query, request } from "../api.js";
 import { showHistory } from "../history.js";
+import { restoreAll, run } from "../progress.js";
 import { trashTime } from "../storage.js";
-import { bar, button, card, count, dialog, h, icon, notify, reload } from "../ui.js";
+import { button, count, dialog, h, icon, notify } from "../ui.js";
 import { details } from "./details.js";
-import { folderPicker, nameField } from "./picker.js";
+import { folderPicker, nameField, nearestFolder } from "./picker.js";
 
 /** @import { Deleted, Entry } from "../responses.js" */
 /** @typedef {{writable: boolean, snapshot: boolean, readOnly: boolean}} Rights In the open folder. */
@@ -59,7 +60,7 @@ const rename = ({ name, path }) =>
     nameField("New name", name),
     "Rename",
     (fields) =>
-      fields.name === name.replace(/[\r\n]/g, "") ||
+      isUnchanged(fields.name, name) ||
       post("move", { path, to: join(parent(path), encodePath(fields.name)) }),
   );
 
@@ -72,43 +73,40 @@ function move(entries) {
   });
 }
 
+/**
+ * The present place of a path in a snapshot.
+ * @param {string} path
+ */
+const livePath = (path) => path.replace(/\/\.snapshots(\/[^/]+|$)|^\/\.snapshot-\d+-[^/]*/, "") || "/";
+
+/**
+ * A text field drops line breaks.
+ * @param {string} typed
+ * @param {string} name
+ */
+const isUnchanged = (typed, name) => typed === name.replace(/[\r\n]/g, "");
+
 /** @param {Entry[]} entries */
-function copy(entries) {
+async function copy(entries) {
   const values = selection(entries);
-  const live = values.path.replace(/\/\.snapshots(\/.*)?$/, "") || "/";
-  return dialog(`Copy ${subject(entries)}`, folderPicker(live), "Copy here", async ({ to }) => {
-    const { skipped } = await post("copy-entries", { ...values, to });
-    notify(`Copied ${subject(entries)} to ${decodePath(to)}.`);
+  const one = entries.length === 1 && entries[0];
+  const content = [
+    one && nameField("Name", one.name),
+    folderPicker(await nearestFolder(livePath(values.path))),
+  ];
+
+  return dialog(`Copy ${subject(entries)}`, content, "Copy here", async ({ to, name }) => {
+    const newName = one && !isUnchanged(name, one.name) && name;
+    const { skipped } = await run("copy-entries", { ...values, to, new_name: newName });
+    notify(`Copied ${subject(entries)} to ${decodePath(newName ? join(to, encodePath(newName)) : to)}.`);
     if (skipped)
       notify(new Error(`The copy lacks ${count(skipped, "special file")}, such as pipes or devices.`));
   });
 }
 
 /** @param {Deleted[]} deleted */
-async function undo(deleted) {
-  const /** @type {Error[]} */ failures = [];
-  const progress = bar(0, deleted.length, "Restore");
-  const box = card("", "Restoring. Keep this page open.", progress);
-  const warn = (/** @type {Event} */ event) => event.preventDefault();
-  document.getElementById("notices")?.append(box);
-  addEventListener("beforeunload", warn);
-
-  for (const { path, tree } of deleted) {
-    await post("restore-trash", { path, tree: Number(tree) }).catch((error) => failures.push(error));
-    progress.value++;
-  }
-
-  removeEventListener("beforeunload", warn);
-  box.remove();
-  reload();
-
-  if (!failures.length) return notify(`Restored ${count(deleted.length, "item")}.`);
-  notify(
-    new Error(
-      `${failures.length} of ${deleted.length} did not return whole. The first: ${failures[0].message}`,
-    ),
-  );
-}
+const undo = (deleted) =>
+  restoreAll(deleted, ({ path, tree }) => run("restore-trash", { path, tree: Number(tree) }));
 
 /**
  * What the trash will do with a selection.
@@ -124,7 +122,7 @@ async function outlook(values) {
 function remove(entries) {
   const values = selection(entries);
   return dialog(`Delete ${subject(entries)}?`, outlook(values), "Delete", async () => {
-    const deleted = await post("delete-entries", values);
+    const deleted = await run("delete-entries", values);
     const kept = deleted.filter(({ tree }) => tree !== null);
     const missing = deleted.length - kept.length;
 

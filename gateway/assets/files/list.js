@@ -1,6 +1,7 @@
 // Entries as a table or a gallery, and which of them are selected.
 
 import { contentUrl, decodePath, parent } from "../api.js";
+import { Ticks } from "../selection.js";
 import { button, card, h, icon, iconButton, link, size, tableAround, tableRow, time } from "../ui.js";
 import { actionButton, actionsFor, showMenu } from "./actions.js";
 import { kindOf, preview } from "./preview.js";
@@ -18,11 +19,11 @@ export class EntryList {
   entries = [];
   /** @type {(() => Promise<boolean>) | undefined} Appends the next page. */
   load;
-  /** @type {HTMLInputElement[]} One for each entry. */
-  #boxes = [];
-  #lastClicked = 0;
-  #all = h("input", { type: "checkbox", "aria-label": "Select all shown" });
-  toolbar = h("div.card.row.selection", { hidden: true, role: "group", "aria-label": "Selection" });
+  #ticks = new Ticks(
+    (/** @type {Entry[]} */ selected) => actionsFor(selected, this.rights).map(actionButton),
+    () => (this.load ? ". The folder has more." : ""),
+  );
+  toolbar = this.#ticks.toolbar;
 
   /**
    * @param {Route} route
@@ -32,11 +33,10 @@ export class EntryList {
     this.route = route;
     this.rights = rights;
     this.isGallery = route.options.view === "gallery";
-    this.#all.onchange = () => this.#select(this.#boxes, this.#all.checked);
 
     /** @type {Columns} */
     this.columns = [
-      [this.#all, "check"],
+      [this.#ticks.all, "check"],
       [this.#sorter("Name"), "wide"],
       [this.#sorter("Size"), "right"],
       [this.#sorter("Modified"), "optional.faint"],
@@ -49,12 +49,10 @@ export class EntryList {
   /** @param {Entry[]} entries */
   append(entries) {
     for (const entry of entries) {
-      const box = this.#checkbox(entry);
+      const box = this.#ticks.add(entry, entry.name, entry.path);
       this.entries.push(entry);
-      this.#boxes.push(box);
       this.body.append(this.isGallery ? this.#tile(entry, box) : this.#row(entry, box));
     }
-    this.#showSelection();
   }
 
   /** @param {string} label */
@@ -65,45 +63,6 @@ export class EntryList {
     const key = label.toLowerCase();
     const href = link("files", this.route.path, { sort: key, descending: key === sort && !descending });
     return h("a", { href }, label, key === sort && (descending ? " ↓" : " ↑"));
-  }
-
-  /**
-   * With Shift, a click reaches back to the one before.
-   * @param {Entry} entry
-   */
-  #checkbox(entry) {
-    const at = this.entries.length;
-    const box = h("input", { type: "checkbox", "aria-label": `Select ${entry.name}` });
-    box.onclick = (/** @type {MouseEvent} */ event) => {
-      const from = event.shiftKey ? this.#lastClicked : at;
-      this.#lastClicked = at;
-      this.#select(this.#boxes.slice(Math.min(from, at), Math.max(from, at) + 1), box.checked);
-    };
-    return box;
-  }
-
-  /**
-   * @param {HTMLInputElement[]} boxes
-   * @param {boolean} checked
-   */
-  #select(boxes, checked) {
-    for (const box of boxes) box.checked = checked;
-    this.#showSelection();
-  }
-
-  #showSelection() {
-    const selected = this.entries.filter((_, at) => this.#boxes[at].checked);
-    const isAll = selected.length === this.entries.length;
-    this.#all.checked = isAll;
-    this.#all.indeterminate = selected.length > 0 && !isAll;
-
-    const reminder = isAll && this.load ? ". The folder has more." : "";
-    this.toolbar.hidden = selected.length === 0;
-    this.toolbar.replaceChildren(
-      h("strong.grow", {}, `${selected.length.toLocaleString()} selected${reminder}`),
-      ...actionsFor(selected, this.rights).map(actionButton),
-      iconButton("close", "Select none", () => this.#select(this.#boxes, false)),
-    );
   }
 
   /**

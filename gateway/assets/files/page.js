@@ -1,17 +1,34 @@
 // The page Files: a folder, or the results of a search below it.
 
-import { get, post } from "../api.js";
-import { button, card, continuation, count, dialog, errorBox, form, h, heading, link, size } from "../ui.js";
+import { decodePath, get, lastName, post } from "../api.js";
+import { showHistory } from "../history.js";
+import {
+  button,
+  card,
+  continuation,
+  count,
+  dialog,
+  errorBox,
+  h,
+  heading,
+  link,
+  searchForm,
+  size,
+} from "../ui.js";
 import { downloadFolder } from "./actions.js";
+import { details } from "./details.js";
 import { EntryList } from "./list.js";
 import { newFolder } from "./picker.js";
-import { acceptDrops, isUploading, uploadButton } from "./upload.js";
+import { NO_EMPTY_FOLDERS, acceptDrops, isUploading, uploadButton } from "./upload.js";
 
-/** @import { Entry, Listing } from "../responses.js" */
+/** @import { Listing, Unfinished } from "../responses.js" */
 /** @import { Route } from "../ui.js" */
 
+/** How many new entries the list grows by when it is drawn again. */
+const PUSHED_MAX = 2000;
+
 /** How far the user had scrolled, so that the list is as long again after a change. */
-let reached = { address: "", entries: 0 };
+let reached = { address: "", entries: 0, total: 0 };
 
 /**
  * @param {Route} route
@@ -23,10 +40,12 @@ const rightsIn = ({ user }, { writable, snapshot }) => ({ writable, snapshot, re
 const order = ({ path, options: { sort, descending } }) => ({ path, sort, descending });
 
 /**
- * @param {Entry} upload
+ * @param {Unfinished} upload
  * @param {boolean} writable
  */
-function unfinished({ name, path, size: bytes }, writable) {
+function unfinished({ name, path, size: bytes, own }, writable) {
+  if (!own) return h("div.banner", {}, `Another user's upload of ${name} is unfinished, at ${size(bytes)}.`);
+
   const text = `The upload of ${name} is unfinished, at ${size(bytes)}. Upload the same file to continue.`;
   const discard = () =>
     dialog(`Discard the upload of ${name}?`, "It would have to start again.", "Discard", () =>
@@ -41,7 +60,9 @@ function unfinished({ name, path, size: bytes }, writable) {
  */
 async function folder(route, first) {
   const address = link("files", route.path, route.options);
-  const wanted = reached.address === address ? reached.entries : 0;
+  // New entries push the ticked ones down.
+  const added = Math.min(Math.max(0, first.total - reached.total), PUSHED_MAX);
+  const wanted = reached.address === address ? reached.entries + added : 0;
   const list = new EntryList(route, rightsIn(route, first));
 
   /** @param {Listing} page */
@@ -55,7 +76,7 @@ async function folder(route, first) {
 
     list.load = next === null ? undefined : load;
     list.append(entries);
-    reached = { address, entries: list.entries.length };
+    reached = { address, entries: list.entries.length, total: first.total };
     return next !== null;
   }
 
@@ -125,30 +146,28 @@ async function results(route, listing) {
   ];
 }
 
-/** @param {Route} route */
-function tools({ path, options }) {
-  const label = "Search names below this folder";
-  const searchBox = form(
-    "row.grow.search",
-    (fields) => location.assign(link("files", path, { ...options, search: fields.search.trim() || false })),
-    h("input.grow", {
-      type: "search",
-      name: "search",
-      value: options.search,
-      placeholder: label,
-      "aria-label": label,
-    }),
-    h("button", {}, "Search"),
-  );
+/** @param {string} path */
+async function showDetails(path) {
+  const { modified } = await get("properties", { path });
+  return details({ name: decodePath(lastName(path)) || "/", path, dir: true, size: 0, modified });
+}
 
+/**
+ * @param {Route} route
+ * @param {Listing} listing
+ */
+function tools(route, { snapshot }) {
+  const { path, options, user } = route;
   const isGallery = options.view === "gallery";
   const href = link("files", path, { ...options, view: !isGallery && "gallery" });
   return h(
     "div.row",
     {},
-    searchBox,
+    searchForm(route, "Search names below this folder"),
     h("a.button", { href }, isGallery ? "List" : "Gallery"),
     button("Download folder", () => downloadFolder(path)),
+    !snapshot && button("Snapshots", () => showHistory(path, !user.read_only)),
+    button("Details", () => showDetails(path)),
   );
 }
 
@@ -175,9 +194,10 @@ export async function files(route) {
     ),
     !writable &&
       h("div.banner", {}, snapshot ? "A snapshot cannot be changed." : "You can only read this folder."),
-    tools(route),
+    tools(route, listing),
     await (options.search ? results : contents)(route, listing),
-    writable && h("p.faint.optional", {}, "Drop files or folders on this page to upload them."),
+    writable &&
+      h("p.faint.optional", {}, `Drop files or folders on this page to upload them. ${NO_EMPTY_FOLDERS}`),
   );
   return writable ? acceptDrops(page, path) : page;
 }

@@ -17,6 +17,19 @@ export const newFolder = (dir) =>
   );
 
 /**
+ * The last folder of a path that can be opened.
+ * @param {string} path
+ * @returns {Promise<string>}
+ */
+export async function nearestFolder(path) {
+  if (path === "/") return path;
+  return get("properties", { path: join(path, "") }).then(
+    () => path,
+    () => nearestFolder(parent(path)),
+  );
+}
+
+/**
  * Gives its form the field `to`: the path of the folder that is open.
  * @param {string} start
  */

@@ -1,7 +1,7 @@
 // Previews. The browser decodes images and media, and shows a PDF in its own viewer.
 
 import { contentUrl, query, request } from "../api.js";
-import { button, errorBox, h, iconButton, size } from "../ui.js";
+import { button, errorBox, h, iconButton, notify, size } from "../ui.js";
 
 /** @import { Entry } from "../responses.js" */
 
@@ -95,8 +95,9 @@ export function preview(first, list) {
     if (neighbour) await show(neighbour);
   }
 
-  const previous = button("Previous", () => step(-1));
-  const next = button("Next", () => step(1));
+  // A click need not wait for the file before it.
+  const previous = button("Previous", () => void step(-1).catch(notify));
+  const next = button("Next", () => void step(1).catch(notify));
   const onkeydown = (/** @type {KeyboardEvent} */ { key, target }) => {
     if (!stage.contains(target)) ({ ArrowLeft: previous, ArrowRight: next })[key]?.click();
   };

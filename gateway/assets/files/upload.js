@@ -6,6 +6,7 @@ import { isTemporary, send } from "./transfer.js";
 
 /** @typedef {{name: string, file?: File}} Item A relative path. Without a file it is an empty folder. */
 
+export const NO_EMPTY_FOLDERS = "“Upload folder” leaves out empty folders. A drop includes them.";
 const PARALLEL = 4;
 const NAMES_SHOWN = 10;
 let running = 0;
@@ -95,15 +96,20 @@ async function upload(dir, items, replace = false) {
  */
 export function uploadButton(dir, ofFolder) {
   const input = h("input", { type: "file", hidden: true, multiple: true, webkitdirectory: ofFolder });
-  input.onchange = () =>
-    upload(
-      dir,
-      [...input.files].map((file) => ({ name: file.webkitRelativePath || file.name, file })),
-    );
-  return [
-    input,
-    button(ofFolder ? "Upload folder" : "Upload files", () => input.click(), ofFolder ? "" : "primary"),
-  ];
+  input.onchange = async () => {
+    const items = [...input.files].map((file) => ({ name: file.webkitRelativePath || file.name, file }));
+    await upload(dir, items);
+    // The browser does not even tell the page whether there were any.
+    if (ofFolder) notify(NO_EMPTY_FOLDERS);
+  };
+
+  const opener = button(
+    ofFolder ? "Upload folder" : "Upload files",
+    () => input.click(),
+    ofFolder ? "" : "primary",
+  );
+  if (ofFolder) opener.title = NO_EMPTY_FOLDERS;
+  return [input, opener];
 }
 
 /**

@@ -113,6 +113,12 @@ def choose(page, name, action):
     click(page.get_by_role("dialog", name="Actions"), action)
 
 
+def select(page, *names):
+    for name in names:
+        page.get_by_label(f"Select {name}", exact=True).check()
+    return page.get_by_role("group", name="Selection")
+
+
 def submit(page, label, **fields):
     """Fills and confirms the topmost dialog, and waits for the page that follows."""
     box = page.get_by_role("dialog").last

@@ -8,7 +8,7 @@ from playwright.sync_api import expect
 from harness.basics import run
 from scenarios.gateway.site import HOSTILE, User, further_gateway, start_site
 
-from .access import active_names, ask, share
+from .access import active_names, ask, send, share
 from .browser import choose, click, go, inspect, open_page, picture, row, submit
 
 
@@ -75,6 +75,43 @@ def test_a_file_is_shared_with_a_password_and_withdrawn(browser, page, user, hom
     assert ask(user, "GET", "links")["links"] == []
 
 
+def test_a_link_shows_that_it_ends_with_its_identity(site, browser, admin, home):
+    (home / "file").touch()
+    guest = User(site, f"guest-{home.name}", "--path", f"/{home.name}", "--expires", "2h")
+    [end] = [row["expires"] for row in ask(admin, "GET", "identities") if row["name"] == guest.name]
+
+    assert share(guest, "/file", expires="1h")["expires"] < end
+    link = share(guest, "/file", expires="7d")
+    assert link["expires"] == end
+    for listing in (ask(guest, "GET", "links"), ask(admin, "GET", "links", all="true")):
+        [listed] = [listed for listed in listing["links"] if listed["id"] == link["id"]]
+        assert listed["expires"] == end
+
+    with open_page(browser, guest) as page:
+        choose(page, "file", "Share")
+        submit(page, "Create link")
+        expect(page.get_by_role("dialog")).to_contain_text("Your identity expires then")
+
+
+def test_a_duration_without_a_unit_is_refused(site, page, admin, home):
+    (home / "file").touch()
+    for method, call, values in [
+        ("POST", "share", {"path": f"/{home.name}/file", "expires": 30}),
+        ("POST", "create-identity", {"name": "brief", "path": "/", "expires": 30}),
+        ("POST", "policy", {"path": f"/{home.name}", "trash": 30}),
+        ("POST", "begin-maintenance", {"id": 1, "duration": 30}),
+        ("GET", "audit", {"since": 30}),
+    ]:
+        response = send(admin, method, call, **values)
+        assert (response.status, b"needs a unit" in response.data) == (400, True), (call, response.data)
+    assert "brief" not in active_names(site)
+
+    go(page, "Audit")
+    page.get_by_label("Within").fill("30")
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("alert")).to_contain_text("needs a unit")
+
+
 @pytest.mark.needs("aws", "rclone", "curl")
 def test_the_copied_commands_work_after_a_new_secret(site, browser, user, home):
     (home / "holiday").mkdir()
@@ -90,6 +127,7 @@ def test_the_copied_commands_work_after_a_new_secret(site, browser, user, home):
     with open_page(browser, user, origin) as page:
         go(page, "Connect")
         assert user.secret not in page.content()
+        expect(page.get_by_text("Mount as a user with uid 1001")).to_be_visible()
         click(page, "Show secret")
         expect(page.get_by_role("textbox", name="Secret key")).to_have_value(user.secret)
 

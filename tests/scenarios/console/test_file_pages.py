@@ -11,10 +11,10 @@ from playwright.sync_api import expect
 
 from harness.basics import MIB, ROOT, wait_for
 from harness.calls import write_synced
-from scenarios.gateway.site import HOSTILE
+from scenarios.gateway.site import HOSTILE, User
 
-from .browser import choose, click, go, inspect, open_page, row, submit
-from .trees import ok, plant, tree
+from .browser import choose, click, go, inspect, open_page, row, select, submit
+from .trees import ok, plant, refusal, tree
 
 SVG = (
     '<svg xmlns="http://www.w3.org/2000/svg" width="99" height="99" onload="alert(1)">'
@@ -52,12 +52,6 @@ def download(page, within):
     with page.expect_download() as started:
         click(within, "Download")
     return started.value
-
-
-def select(page, *names):
-    for name in names:
-        page.get_by_label(f"Select {name}", exact=True).check()
-    return page.get_by_role("group", name="Selection")
 
 
 def test_files_are_uploaded_renamed_and_downloaded(site, home, own):
@@ -335,3 +329,58 @@ def test_an_upload_does_not_continue_that_of_another_content_with_its_size_and_t
     upload(own, source)
     expect(own.get_by_text("Uploaded 1 item")).to_be_visible()
     assert (home / "disk").read_bytes() == content
+
+
+def test_ticks_and_a_half_typed_search_survive_a_refusal_and_an_upload(site, home, own):
+    plant(home, "to/f0", *(f"f{number}" for number in range(99)), "g")
+    source = site.work / "album"
+    (source / "empty").mkdir(parents=True)
+    plant(source, "photo")
+    own.reload()
+    search = own.get_by_role("searchbox")
+    search.fill("hal")
+
+    bar = select(own, "f0", "f98")
+    click(bar, "Move")
+    click(own.get_by_role("dialog"), "to")
+    submit(own, "Move here")
+    expect(own.get_by_role("alert")).to_contain_text("Already exists")
+    click(own, "Cancel")
+    expect(bar).to_contain_text("2 selected")
+
+    held = []
+    own.route(re.compile("/api/content"), lambda route: held.append(route))
+    with own.expect_file_chooser() as chooser:
+        click(own, "Upload folder")
+    chooser.value.set_files(source)
+    wait_for("the request is held", lambda: own.wait_for_timeout(10) or held)
+    search.press("End")
+    search.press("ArrowLeft")
+    held[0].continue_()
+
+    expect(row(own, "album")).to_be_visible()
+    expect(own.locator("#notices")).to_contain_text("leaves out empty folders")
+    own.keyboard.type("x")
+    expect(search).to_have_value("haxl")
+    expect(bar).to_contain_text("2 selected")
+    expect(own.get_by_label("Select f98")).to_be_checked()
+
+    own.get_by_role("link", name="to", exact=True).click()
+    expect(own.get_by_text("1 item", exact=True)).to_be_visible()
+    expect(own.get_by_label("Select f0")).not_to_be_checked()
+    expect(search).to_have_value("")
+
+
+def test_only_its_owner_discards_an_upload(site, browser, home, user):
+    home.chmod(0o777)
+    other = User(site, f"other-{home.name}", "--path", f"/{home.name}", "--user", "1002:1002")
+    ok(other, "PUT", "upload", path="/film", size=9 * MIB, fingerprint="a", body=bytes(8 * MIB))
+    [part] = ok(user, "GET", "files", path="/")["uploads"]
+    assert "Only the user who began" in refusal(user, "POST", "discard-upload", path=part["path"])
+
+    with open_page(browser, user) as page:
+        expect(page.get_by_text("Another user's upload of film is unfinished")).to_be_visible()
+        expect(page.get_by_role("button", name="Discard")).to_have_count(0)
+
+    ok(other, "POST", "discard-upload", path=part["path"])
+    assert tree(home) == []
