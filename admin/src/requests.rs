@@ -189,6 +189,7 @@ request!(ListIdentitiesRequest => v1::ListIdentitiesReply, identities.list);
 request!(RevokeIdentityRequest => v1::RevokeIdentityReply, identities.revoke);
 request!(LockGrantRequest => v1::LockGrantReply, identities.grant_locks);
 request!(AccessKeyRequest => v1::AccessKey, identities.get_access_key);
+request!(PersonalRequest => v1::PersonalReply, identities.issue_personal);
 request!(DelegateRequest => v1::DelegateReply, identities.delegate);
 request!(EndSessionRequest => v1::EndSessionReply, identities.end_session);
 request!(DirectoryKeyRequest => v1::DirectoryKey, identities.get_directory_key);

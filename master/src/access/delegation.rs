@@ -68,6 +68,7 @@ impl AccessControl {
             authorities: authorities.row.version,
             self_registering: false,
             delegated: true,
+            personal: None,
         };
 
         let keys = self.keys_row(subject.id)?;

@@ -1,6 +1,6 @@
 //! The decisions about identities, without I/O: who is recognised, added, revoked and renewed.
 
-use super::token_rules;
+use super::{personal, token_rules};
 use dfs_proto::access::check_name;
 use dfs_proto::limits::PATH_MAX;
 use dfs_proto::v1::{AccessRow, IdentityRow, RenewRequest, Role};
@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 
 /// The most identities, revoked ones included, and the most supplementary groups of a user.
 pub(super) const IDENTITIES_MAX: usize = 65_536;
-const GROUPS_MAX: usize = 256;
+pub(super) const GROUPS_MAX: usize = 256;
 
 /// The row of an identity that registers itself.
 pub fn row_of(subject: &Subject) -> IdentityRow {
@@ -31,6 +31,10 @@ pub enum IdentityError {
     /// Not final: a master that has just started may have a wrong time.
     #[error("the credential of {0} has expired by the clock of this master, which does not lead")]
     SeemsExpired(String),
+    #[error("the personal credential is outdated, because the identity {0} was changed: repeat the command")]
+    Changed(String),
+    #[error("this needs a credential of your own; the one that a mount of {0} gives its users is for files")]
+    Personal(String),
     #[error("this master does not lead, and does not know {0} yet")]
     NotYetKnown(String),
     #[error("the credential of {0} is unknown: was the cluster restored from an older backup?")]
@@ -69,7 +73,8 @@ impl IdentityError {
                 Code::PermissionDenied
             }
             Self::NotYetKnown(_) | Self::SeemsExpired(_) => Code::Unavailable,
-            Self::Unknown(_) => Code::Unauthenticated,
+            Self::Personal(_) => Code::PermissionDenied,
+            Self::Unknown(_) | Self::Changed(_) => Code::Unauthenticated,
             Self::InvalidName(_) | Self::InvalidRule(_) => Code::InvalidArgument,
             Self::Exists(_) => Code::AlreadyExists,
             Self::TooMany => Code::ResourceExhausted,
@@ -98,6 +103,7 @@ pub fn recognise(
         Some(row) if row.revoked_ms != 0 => Err(IdentityError::Revoked(name.clone())),
         Some(row) if !leads && !row.is_active(now_ms) => Err(IdentityError::SeemsExpired(name.clone())),
         Some(row) if !row.is_active(now_ms) => Err(IdentityError::Expired(name.clone())),
+        Some(row) if let Some(personal) = &subject.personal => personal::rules::narrow(row, personal),
         Some(row) if row.role() == subject.role && row.name == *name => Ok(row),
         None if subject.self_registering => Ok(row_of(subject)),
         None if !leads => Err(IdentityError::NotYetKnown(name.clone())),
@@ -269,6 +275,7 @@ mod tests {
             authorities: 1,
             self_registering: false,
             delegated: false,
+            personal: None,
         }
     }
 

@@ -15,6 +15,7 @@ mod mount_rules;
 pub mod offline;
 mod own_keys;
 mod parent_indexer;
+pub(crate) mod personal;
 mod rates;
 mod renewal_grace;
 pub(crate) mod revocation;
@@ -187,6 +188,7 @@ impl AccessControl {
             // A chunk daemon must get in after the restore of a backup that is older than its identity.
             self_registering: self_registering || identity.role() == Role::Chunkd,
             delegated: false,
+            personal: None,
         };
 
         authorities

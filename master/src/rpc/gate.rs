@@ -1,9 +1,9 @@
 //! The gate: authenticates every call and checks its role, before any service reads its body. Calls that it
 //! does not list need the admin role.
 
-use crate::access::authentication_is_off;
 use crate::access::identities::recognise;
 use crate::access::identity_rules::IdentityError;
+use crate::access::{authentication_is_off, personal};
 use crate::leader::context::{MasterContext, RAFT_WAIT};
 use crate::leader::redirect_to_leader;
 use crate::leader::refusals::{REVOKED, UNAUTHENTICATED, WRONG_ROLE, actor_of};
@@ -33,7 +33,7 @@ fn roles(service: &str, method: &str) -> &'static [Role] {
     match (service, method) {
         ("Raft", _) | ("Admin", "CheckWrappingKey") | ("Monitor", "ReportRefusals") => &[Role::Master],
         ("Control", _) => &[Role::Chunkd],
-        ("Session", _) => &[Role::Machine, Role::User, Role::Admin],
+        ("Session", _) | ("Identities", "IssuePersonal") => &[Role::Machine, Role::User, Role::Admin],
         ("Sharing", _) if !matches!(method, "GetLink" | "ListKeys") => {
             &[Role::User, Role::Machine, Role::Admin]
         }
@@ -65,6 +65,10 @@ async fn admit(supervisor: &Supervisor<Subsystems>, path: &str, peer: &Identifie
         {
             tracing::debug!(error = status.message(), "an identity is not registered yet");
         }
+    }
+
+    if subject.personal.is_some() && !personal::rules::may_call(service, method) {
+        return Err(IdentityError::Personal(subject.name.clone()).into());
     }
 
     match roles(service, method) {
@@ -142,7 +146,7 @@ fn note_refusal(master: &MasterContext, peer: &IdentifiedPeer, status: &Status) 
 
     let error = match IdentityError::behind(status) {
         Some(IdentityError::Revoked(_)) => REVOKED,
-        Some(IdentityError::WrongRole { .. }) => WRONG_ROLE,
+        Some(IdentityError::WrongRole { .. } | IdentityError::Personal(_)) => WRONG_ROLE,
         _ if matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated) => UNAUTHENTICATED,
         _ => return,
     };

@@ -144,6 +144,13 @@ impl v1::identities_server::Identities for IdentitiesService {
         Ok(Response::new(reply))
     }
 
+    async fn issue_personal(&self, request: Request<v1::PersonalRequest>) -> Reply<v1::PersonalReply> {
+        let access = self.access().await?;
+        let mount = gate::caller(&self.0.master)?.unwrap_or_default();
+        let peer = IdentifiedPeer::of(request.extensions());
+        access.issue_personal(&mount, &peer.address, request.into_inner()).await.map(Response::new)
+    }
+
     async fn end_session(&self, request: Request<v1::EndSessionRequest>) -> Reply<v1::EndSessionReply> {
         self.access().await?.end_session(request.into_inner()).await?;
         Ok(Response::new(v1::EndSessionReply {}))

@@ -22,6 +22,7 @@ use dfs_env::LogRateLimit;
 use dfs_proto::v1::{self, ClientFrame, ErrorCode, Hello, MasterFrame, Timestamp, Welcome};
 use dfs_proto::{FeatureLevel, FsError, InodeNo, SessionId, Versions, history};
 use dfs_transport::rpc::IdentifiedPeer;
+use dfs_transport::tls::Subject;
 use futures::Stream;
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
@@ -155,7 +156,8 @@ async fn attach(
     }
 
     let identity = identify(master, peer)?.unwrap_or_default();
-    let rule = AccessRule::new(&identity, master.squashes_root_of(&peer.address));
+    let mut rule = AccessRule::new(&identity, master.squashes_root_of(&peer.address));
+    rule.is_personal = matches!(peer.subject(false), Ok(Some(Subject { personal: Some(_), .. })));
     let session = if hello.session == 0 {
         open(&namespace, &hello).await?
     } else {
@@ -243,6 +245,7 @@ async fn attach(
         kept_locks: kept_locks.into_iter().collect(),
         root_squash: link.rule.maps_users(),
         user: link.rule.user().cloned(),
+        root: link.rule.root().get(),
         prepares: !link.rule.distrusts_writes(),
         hash_key: if link.rule.maps_users() { Bytes::new() } else { namespace.leader.hash_key.clone() },
     };

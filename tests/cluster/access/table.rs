@@ -46,6 +46,7 @@ const RPCS: &[(&str, &str)] = &[
     ("Identities/Join", "amucMt"),
     ("Identities/Renew", "amucM"),
     ("Identities/RenewExpired", "amucMt"),
+    ("Identities/IssuePersonal", "amu"),
     ("Identities/GetAccessKey", "aM"),
     ("Identities/Delegate", "aM"),
     ("Identities/EndSession", "aM"),

@@ -126,6 +126,7 @@ impl Authorities {
             authorities: self.row.version,
             self_registering: true,
             delegated: false,
+            personal: None,
         };
         Credential::new(self.issue(&subject, key.public(), masters)?, key)
     }

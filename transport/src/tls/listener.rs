@@ -134,7 +134,14 @@ async fn handshake(
             false
         }
     };
-    Ok(Open { stream, is_accepted, chain, verified_ms, keys })
+
+    let end = match identity.get() {
+        Some(Identified::As { subject, .. }) if subject.personal.is_some() => {
+            Some(Instant::now() + Duration::from_millis(subject.expires_ms.saturating_sub(verified_ms)))
+        }
+        _ => None,
+    };
+    Ok(Open { stream, is_accepted, chain, verified_ms, keys, end })
 }
 
 struct Probation {
@@ -149,9 +156,15 @@ struct Open {
     chain: Vec<CertificateDer<'static>>,
     verified_ms: u64,
     keys: watch::Receiver<Arc<Keys>>,
+    /// A personal certificate cannot be revoked, so its connections end when it expires.
+    end: Option<Instant>,
 }
 
 impl Open {
+    fn has_expired(&self) -> bool {
+        self.end.is_some_and(|end| Instant::now() >= end)
+    }
+
     /// Whether the authority of the peer's certificate has been retired since the last call.
     fn lost_trust(&mut self) -> bool {
         self.keys.has_changed().unwrap_or(false) && {
@@ -191,7 +204,7 @@ impl Connection {
         }
 
         if let State::Open(open) = &mut self.state
-            && open.lost_trust()
+            && (open.lost_trust() || open.has_expired())
         {
             self.state = State::Closed;
         }
@@ -224,6 +237,7 @@ write_when_open!(Connection);
 mod tests {
     use super::*;
     use crate::tls::credential::tests::authorities;
+    use crate::tls::{Credential, Personal, Subject};
     use dfs_env::{Env, Net};
     use dfs_proto::v1::Role;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -278,5 +292,26 @@ mod tests {
         assert!(is_served(&mut stream).await);
         server.replace(network("b", Role::Chunkd).credential()).unwrap();
         assert!(!is_served(&mut stream).await);
+    }
+
+    #[tokio::test]
+    async fn a_connection_ends_with_its_personal_certificate() {
+        let address = echo(&network("a", Role::Master)).await;
+        let machine = network("a", Role::Machine);
+        let Credential { subject, key, .. } = machine.credential();
+        let personal = Personal { user: Default::default(), root: 1, read_only: false, origin: 0 };
+        let expires_ms = Env::real().clock.system_ms() + 600_000;
+        let subject = Subject { delegated: true, personal: Some(personal.into()), expires_ms, ..subject };
+        let issued = authorities("a").issue(&subject, key.public(), Vec::new()).unwrap();
+        let user = MutualTls::new(&Env::real(), Credential::new(issued, key).unwrap(), None).unwrap();
+
+        let mut of_user = user.dial(&address).await.unwrap();
+        let mut of_machine = machine.dial(&address).await.unwrap();
+        assert!(is_served(&mut of_user).await && is_served(&mut of_machine).await);
+
+        tokio::time::pause();
+        tokio::time::advance(Duration::from_secs(601)).await;
+        tokio::time::resume();
+        assert_eq!((is_served(&mut of_user).await, is_served(&mut of_machine).await), (false, true));
     }
 }

@@ -47,7 +47,7 @@ pub mod renewal;
 mod verify;
 
 pub use credential::Credential;
-pub use dfs_env::peer::{Identified, PeerIdentity, Subject};
+pub use dfs_env::peer::{Identified, PeerIdentity, Personal, Subject};
 pub use mutual::MutualTls;
 
 use async_trait::async_trait;

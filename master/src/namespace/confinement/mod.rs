@@ -191,6 +191,7 @@ impl<'c> Confinement<'c> {
         let writes = match request {
             _ if !self.rule.is_restricted() => false,
             request::Op::Mutation(v1::Mutation { op: Some(op) }) => {
+                self.check_personal(op)?;
                 self.check_subtree(op, resolved)?;
                 let is_mirror_snapshot = matches!(op.mirror_op(), Some(v1::mirror_change::Op::Hold(_)));
                 !is_mirror_snapshot && !matches!(op, mutation::Op::Touch(_))
@@ -217,6 +218,15 @@ impl<'c> Confinement<'c> {
         };
         if writes && self.rule.read_only {
             return Err(FsError::new(ErrorCode::ErrorReadOnly, "the credential is read-only"));
+        }
+        Ok(())
+    }
+
+    fn check_personal(&self, op: &mutation::Op) -> FsResult<()> {
+        let changes_lock = matches!(op, mutation::Op::SetXattr(v1::SetXattr { lock: Some(_), .. }));
+        if self.rule.is_personal && (changes_lock || op.mirror_op().is_some()) {
+            let text = "mirrors and Object Lock need a credential of your own";
+            return Err(FsError::new(ErrorCode::ErrorNotPermitted, text));
         }
         Ok(())
     }

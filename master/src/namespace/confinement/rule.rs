@@ -13,6 +13,8 @@ pub struct AccessRule {
     pub read_only: bool,
     /// Its identity cannot open every file, so its tokens must not open whole chunks.
     pub restricts_reads: bool,
+    /// It belongs to a user of a mount, who has none of the mirrors and grants of the identity.
+    pub is_personal: bool,
     pub(super) is_admin: bool,
     squashes_root: bool,
 }
@@ -30,6 +32,7 @@ impl AccessRule {
             scope,
             read_only: identity.read_only,
             restricts_reads,
+            is_personal: false,
             is_admin: identity.role() == Role::Admin,
             squashes_root,
         }
