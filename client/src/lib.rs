@@ -58,6 +58,8 @@ mod master;
 pub mod mount_ioctl;
 #[doc(hidden)]
 pub mod named_locks;
+#[doc(hidden)]
+pub mod personal;
 mod private_dir;
 mod session;
 pub mod settings;

@@ -1,13 +1,14 @@
-//! The ioctls that `dfs` sends to a mount: to warm its disk cache, to learn its options, and to learn which
-//! inode of which cluster a file is. `st_ino` does not show that: the root of every mount has the number 1.
+//! The ioctls that `dfs` sends to a mount: to warm its disk cache, to flush it, to learn its options, to get a
+//! personal credential, and to learn which inode of which cluster a file is. `st_ino` does not show that: the root of every mount has the number 1.
 
 use dfs_proto::InodeNo;
-use dfs_proto::v1::Attr;
+use dfs_proto::v1::{Attr, PersonalReply};
 use prost::Message;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 /// `_IOR('d', 0x71, [u8; IDENTITY_LEN])`.
@@ -128,9 +129,8 @@ pub struct CacheReply {
     pub losses: u64,
 }
 
-/// `_IOR('d', 0x73, [u8; DESCRIPTION_LEN])`: returns a [`Description`], with its length in front.
+/// `_IOR('d', 0x73, [u8; 8192])`: returns a [`Description`], with its length in front.
 pub const DESCRIBE: u32 = 0xa000_6473;
-const DESCRIPTION_LEN: usize = 8192;
 /// The values of an option that is a switch.
 pub const ON: &str = "on";
 pub const OFF: &str = "off";
@@ -147,6 +147,9 @@ pub struct Description {
     /// It does.
     #[prost(bool, tag = "3")]
     pub gets_sync: bool,
+    /// The number by which an unconfined client knows the root of the mount's identity. 0: unknown.
+    #[prost(uint64, tag = "4")]
+    pub root: u64,
 }
 
 impl Description {
@@ -155,13 +158,75 @@ impl Description {
     /// # Errors
     /// The directory cannot be opened; ENOTTY if its file system does not know the request.
     pub fn of(dir: &Path) -> io::Result<Self> {
-        let dir = File::open(dir)?;
-        let mut buffer = vec![0_u8; DESCRIPTION_LEN];
-
-        // SAFETY: the buffer has the length that the request's number states, and outlives the call.
-        if unsafe { libc::ioctl(dir.as_raw_fd(), libc::Ioctl::from(DESCRIBE), buffer.as_mut_ptr()) } < 0 {
-            return Err(io::Error::last_os_error());
-        }
-        Ok(Self::decode_length_delimited(&buffer[..])?)
+        Ok(Self::decode_length_delimited(&exchange(&File::open(dir)?, DESCRIBE, Vec::new())?[..])?)
     }
+}
+
+/// `_IOWR('d', 0x74, [u8; 16_000])`, on a directory: takes an [`AccessRequest`] and returns an
+/// [`AccessReply`], each with its length in front.
+pub const ACCESS: u32 = 0xfe80_6474;
+
+#[derive(Clone, prost::Message)]
+pub struct AccessRequest {
+    /// The key to certify.
+    #[prost(bytes = "vec", tag = "1")]
+    pub public_key: Vec<u8>,
+    /// The caller's descriptor of the directory. A FUSE request does not show through which mount it came.
+    #[prost(uint32, tag = "2")]
+    pub descriptor: u32,
+}
+
+/// How the caller can reach the mount's cluster.
+#[derive(Clone, prost::Message)]
+pub struct AccessReply {
+    /// Why it cannot. The other fields are then unset.
+    #[prost(string, optional, tag = "1")]
+    pub problem: Option<String>,
+    #[prost(string, repeated, tag = "2")]
+    pub masters: Vec<String>,
+    #[prost(string, tag = "3")]
+    pub cluster_id: String,
+    /// None: the mount has no credential either.
+    #[prost(message, optional, tag = "4")]
+    pub personal: Option<PersonalReply>,
+    /// The path of the CA certificate of a mount that has TLS, but no credential.
+    #[prost(bytes = "vec", optional, tag = "5")]
+    pub authority_file: Option<Vec<u8>>,
+}
+
+impl AccessReply {
+    /// Asks the mount that holds a directory.
+    ///
+    /// # Errors
+    /// The directory cannot be opened; ENOTTY if its file system does not know the request.
+    pub fn of(dir: &Path, public_key: Vec<u8>) -> io::Result<Self> {
+        let dir = File::options().read(true).custom_flags(libc::O_DIRECTORY).open(dir)?;
+        let request = AccessRequest { public_key, descriptor: dir.as_raw_fd().unsigned_abs() };
+        let reply = exchange(&dir, ACCESS, request.encode_length_delimited_to_vec())?;
+        Ok(Self::decode_length_delimited(&reply[..])?)
+    }
+}
+
+/// `_IO('d', 0x75)`, on any directory: as an fsync of the mount's root.
+pub const SYNC: u32 = 0x6475;
+
+/// Returns when everything written through the mount that holds a directory is durable.
+///
+/// # Errors
+/// The first write-back error that has not been reported.
+pub fn sync_mount(dir: &File) -> io::Result<()> {
+    exchange(dir, SYNC, Vec::new()).map(drop)
+}
+
+/// Makes a request whose buffer begins with `input`, and returns the buffer.
+fn exchange(file: &File, request: u32, input: Vec<u8>) -> io::Result<Vec<u8>> {
+    let mut buffer = input;
+    // `_IOC_SIZE` of asm-generic/ioctl.h.
+    buffer.resize(((request >> 16) & 0x3fff) as usize, 0);
+
+    // SAFETY: the buffer has the length that the request's number states, and outlives the call.
+    if unsafe { libc::ioctl(file.as_raw_fd(), libc::Ioctl::from(request), buffer.as_mut_ptr()) } < 0 {
+        return Err(io::Error::last_os_error());
+    }
+    Ok(buffer)
 }

@@ -30,6 +30,8 @@ pub enum MountinfoError {
 #[non_exhaustive]
 pub struct Entry<'a> {
     pub id: u64,
+    /// The id of the mount that holds its mount point.
+    pub parent: u64,
     /// The major and minor number. Bind mounts of one file system share them.
     pub device: (u32, u32),
     pub fs_type: &'a [u8],
@@ -55,7 +57,7 @@ impl<'a> Entry<'a> {
         let mut next = |name| fields.next().ok_or(MountinfoError::Missing(name));
 
         let id = parse_number(next("id")?).ok_or(MountinfoError::Invalid("id"))?;
-        next("parent")?;
+        let parent = parse_number(next("parent")?).ok_or(MountinfoError::Invalid("parent"))?;
         let device = parse_device(next("device")?).ok_or(MountinfoError::Invalid("device"))?;
         next("root")?;
         let escaped_mount_point = next("mount point")?;
@@ -67,7 +69,7 @@ impl<'a> Entry<'a> {
         next("source")?;
         let superblock_options = Options(next("superblock options")?);
 
-        Ok(Self { id, device, fs_type, mount_options, superblock_options, escaped_mount_point })
+        Ok(Self { id, parent, device, fs_type, mount_options, superblock_options, escaped_mount_point })
     }
 
     #[must_use]
@@ -78,6 +80,11 @@ impl<'a> Entry<'a> {
     #[must_use]
     pub fn is_dfs(&self) -> bool {
         self.fs_type == DFS_TYPE.as_bytes()
+    }
+
+    #[must_use]
+    pub fn is_read_only(&self) -> bool {
+        self.mount_options.contains("ro") || self.superblock_options.contains("ro")
     }
 
     /// The user who mounted a FUSE file system.

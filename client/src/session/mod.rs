@@ -155,6 +155,18 @@ impl Session {
         self.shared.user.get()
     }
 
+    /// This machine, with the session's network.
+    #[must_use]
+    pub fn env(&self) -> &Env {
+        &self.shared.env
+    }
+
+    /// The number by which other sessions know this one's inode 1. 0: unknown.
+    #[must_use]
+    pub fn root(&self) -> u64 {
+        self.shared.root.load(Ordering::Relaxed)
+    }
+
     /// Whether the cluster has encryption at rest, as of the last keep-alive.
     pub(crate) fn encrypts(&self) -> bool {
         self.shared.encrypts.load(Ordering::Relaxed)

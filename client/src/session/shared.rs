@@ -69,6 +69,8 @@ pub struct Shared {
     pub root_squash: AtomicBool,
     /// The credentials of a user identity.
     pub user: OnceLock<Cred>,
+    /// The number by which other sessions know this one's inode 1. 0: unknown.
+    pub root: AtomicU64,
     pub prepares: AtomicBool,
     /// The cluster's feature level, as in a welcome.
     pub level: AtomicU32,
@@ -111,6 +113,7 @@ impl Shared {
             finished: watch::Sender::new(false),
             root_squash: AtomicBool::new(false),
             user: OnceLock::new(),
+            root: AtomicU64::new(0),
             level: AtomicU32::new(0),
             // Until the first welcome, which follows a takeover.
             uses_trash: AtomicBool::new(true),
@@ -407,6 +410,7 @@ impl Shared {
             state.welcome(welcome, &mut freed);
         }
 
+        self.root.store(welcome.root, Ordering::Relaxed);
         if let Some(user) = &welcome.user {
             self.user.get_or_init(|| user.clone());
         }

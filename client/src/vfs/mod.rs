@@ -242,6 +242,18 @@ impl Client {
         self.inner.session.cluster_id()
     }
 
+    /// The number by which an unconfined client knows this one's root. 0: the leader has not said.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn root_number(&self) -> u64 {
+        self.inner.session.root()
+    }
+
+    /// The network and the settings with which it has connected.
+    pub(crate) fn connection(&self) -> (&Env, &ClientConfig) {
+        (self.inner.session.env(), &self.inner.config)
+    }
+
     /// The session's number.
     #[must_use]
     pub fn session(&self) -> SessionId {

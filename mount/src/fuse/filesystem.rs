@@ -689,6 +689,9 @@ impl Filesystem for Dfs {
             if command == dfs_client::mount_ioctl::CACHE {
                 return fs.cache_ioctl(ino, handle, &input, answer).await;
             }
+            if command == dfs_client::mount_ioctl::ACCESS {
+                return fs.access_ioctl(caller, (ino, node.0), &input, answer).await;
+            }
             fs.ioctl(caller, ino, command, input, buffer_size, answer).await;
         });
     }

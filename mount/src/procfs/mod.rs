@@ -7,13 +7,15 @@ mod instance;
 mod mounts;
 mod process;
 mod rights;
+mod view;
 
 pub use activity::{ThreadActivity, activity};
 pub use ancestry::{Role, ancestry, has_ended};
 pub use instance::{shows_syscalls, text};
 pub use mounts::{MountFlags, MountTable, opened_through};
 pub use process::{process_of, runs_rm};
-pub use rights::{Rights, lacks_linux_immutable, mounter_capabilities, rights};
+pub use rights::{Rights, has_all_of_root, lacks_linux_immutable, mounter_capabilities, rights};
+pub use view::View;
 
 use parking_lot::Mutex;
 use std::fs::File;

@@ -70,7 +70,7 @@ impl MountTable {
     }
 
     /// A thread's mount namespace, unless it is known to be this process's.
-    fn foreign_namespace(&self, thread: u32) -> Option<PathBuf> {
+    pub(super) fn foreign_namespace(&self, thread: u32) -> Option<PathBuf> {
         let own = self.own_namespace.get_or_init(|| std::fs::read_link("/proc/self/ns/mnt").ok());
         let link = instance::path(thread, "ns/mnt")?;
         match std::fs::read_link(&link) {
@@ -147,9 +147,7 @@ fn flags_of(entry: &Entry<'_>, device: (u32, u32)) -> Option<MountFlags> {
     let options = &entry.mount_options;
     (entry.device == device).then(|| MountFlags {
         id: entry.id,
-        noatime: options.contains("noatime")
-            || options.contains("ro")
-            || entry.superblock_options.contains("ro"),
+        noatime: options.contains("noatime") || entry.is_read_only(),
         nodiratime: options.contains("nodiratime"),
         idmapped: options.contains("idmapped"),
     })

@@ -7,6 +7,8 @@ use std::ops::RangeInclusive;
 
 /// `CAP_LINUX_IMMUTABLE` of linux/capability.h, as a bit.
 const LINUX_IMMUTABLE: u64 = 1 << 9;
+/// `CAP_SYS_ADMIN`, likewise.
+const SYS_ADMIN: u64 = 1 << 21;
 
 /// A thread's own rights. A stacked file system or the NFS server makes requests with other credentials.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -70,6 +72,14 @@ pub fn lacks_linux_immutable(thread: u32) -> bool {
     status(thread).is_some_and(|status| {
         parse_effective(&status) & LINUX_IMMUTABLE == 0 || shares_user_namespace(thread) == Some(false)
     })
+}
+
+/// Whether a thread has every capability that the masters assume for uid 0.
+#[must_use]
+pub fn has_all_of_root(thread: u32) -> bool {
+    let needed = u64::from(Capability::ALL) | LINUX_IMMUTABLE | SYS_ADMIN;
+    let effective = status(thread).map_or(0, |status| parse_effective(&status));
+    effective & needed == needed && shares_user_namespace(thread) == Some(true)
 }
 
 /// Whether a thread is in this process's user namespace, if that is known. Any user has all capabilities in a

@@ -5,7 +5,7 @@ use crate::fuse::file_cache::write_queue::EarlierWrites;
 use crate::fuse::reply::Responder;
 use crate::fuse::state::MountState;
 use crate::procfs;
-use dfs_client::mount_ioctl::{CacheRequest, DESCRIBE, Description, IDENTIFY, InodeIdentity};
+use dfs_client::mount_ioctl::{CacheRequest, DESCRIBE, Description, IDENTIFY, InodeIdentity, SYNC};
 use dfs_proto::object_lock::FLAG_PINNED;
 use dfs_proto::posix::attr::{FLAG_APPEND, FLAG_IMMUTABLE, FLAG_NOATIME};
 use dfs_proto::v1::{self, ErrorCode};
@@ -36,6 +36,7 @@ enum Command {
     ServerPid,
     Describe,
     Identify,
+    Sync,
     GetFlags,
     GetXflags,
     SetFlags(u32),
@@ -49,6 +50,7 @@ impl Command {
             SERVER_PID => return Some(Ok(Self::ServerPid)),
             DESCRIBE => return Some(Ok(Self::Describe)),
             IDENTIFY => return Some(Ok(Self::Identify)),
+            SYNC => return Some(Ok(Self::Sync)),
             GET_XFLAGS => return Some(Ok(Self::GetXflags)),
             get if GET_FLAGS.contains(&get) => return Some(Ok(Self::GetFlags)),
             set if SET_FLAGS.contains(&set) => {
@@ -136,11 +138,16 @@ impl MountState {
                     options: self.options.wait().await.clone(),
                     is_sync_offered: self.connection.offers(InitFlags::FUSE_HAS_SYNCFS),
                     gets_sync: self.connection.has_capabilities(InitFlags::FUSE_HAS_SYNCFS),
+                    root: self.client.root_number(),
                 };
                 Ok(description.encode_length_delimited_to_vec())
             }
             Command::Identify => {
                 Ok(InodeIdentity::new(&self.client.cluster_id(), &self.client.getattr(ino).await?).0.to_vec())
+            }
+            Command::Sync => {
+                self.client.sync().await?;
+                self.report_crash_to_sync(self.inodes.root()).map(|()| Vec::new())
             }
             Command::GetFlags => {
                 let flags = self.client.getattr(ino).await?.flags & !FLAG_PINNED;

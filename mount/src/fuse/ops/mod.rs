@@ -9,6 +9,7 @@ pub mod lock_owners;
 pub mod locks;
 pub mod lookup;
 pub mod names;
+mod personal;
 pub mod removals;
 pub mod setattr;
 mod snapshot_times;

@@ -1,0 +1,136 @@
+//! Personal credentials: a user without a credential reaches a cluster with the help of one of its mounts.
+//!
+//! ```text
+//! user ── ioctl: a new public key ─▶ mount ── who, below where, read-only? ─▶ leader
+//!      ◀────────────────────────── a certificate for some minutes ◀──────────
+//! ```
+//!
+//! The private key never leaves the user's process. docs/design/security.md says what the certificate allows.
+
+use crate::mount_ioctl::AccessReply;
+use crate::{Client, ClientConfig};
+use dfs_admin::Policy;
+use dfs_env::Env;
+use dfs_proto::FsResult;
+use dfs_proto::v1::PersonalRequest;
+use dfs_transport::tls::credential::PrivateKey;
+use dfs_transport::tls::{Credential, MutualTls, Subject};
+use std::ffi::OsString;
+use std::io;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// How often a long command checks whether its certificate is due.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// A mount answers within its connect timeout, unless it is stopped.
+const MOUNT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A way to a mount's cluster.
+pub struct PersonalAccess {
+    /// With the personal credential, if the mount has a credential itself.
+    pub env: Env,
+    /// The masters and the cluster id, and otherwise the defaults.
+    pub config: ClientConfig,
+    /// The cluster refuses clients without a credential.
+    pub is_required: bool,
+}
+
+impl PersonalAccess {
+    /// Asks the mount that holds `dir`, which becomes the root. A task renews the credential there for as long
+    /// as the runtime lasts.
+    ///
+    /// # Errors
+    /// One line that says why the mount gives no credential.
+    pub async fn below(env: Env, dir: &Path) -> io::Result<Self> {
+        let key = PrivateKey::generate()?;
+        let reply = ask(dir, &key).await?;
+        let config = ClientConfig {
+            cluster_id: reply.cluster_id,
+            host: crate::settings::host_name(),
+            authority_file: reply.authority_file.map(|path| OsString::from_vec(path).into()),
+            ..ClientConfig::new(reply.masters)
+        };
+        let Some(personal) = reply.personal else { return Ok(Self { env, config, is_required: false }) };
+
+        let credential = Credential::new(personal.certificates.unwrap_or_default(), key)?;
+        let tls = MutualTls::new(&env, credential, None)?;
+        tokio::spawn(keep_renewed(env.clone(), tls.clone(), dir.to_owned()));
+        Ok(Self { env: tls.into_env(env), config, is_required: personal.is_required })
+    }
+}
+
+async fn ask(dir: &Path, key: &PrivateKey) -> io::Result<AccessReply> {
+    let dir = dir.to_owned();
+    let public_key = key.public().to_vec();
+    let call = tokio::task::spawn_blocking(move || AccessReply::of(&dir, public_key));
+    let Ok(reply) = tokio::time::timeout(MOUNT_TIMEOUT, call).await else {
+        return Err(io::Error::new(io::ErrorKind::TimedOut, "the mount does not answer"));
+    };
+
+    match reply? {
+        Ok(AccessReply { problem: Some(problem), .. }) => Err(io::Error::other(problem)),
+        Err(error) if error.raw_os_error() == Some(libc::ENOTTY) => {
+            Err(io::Error::other("an earlier release serves the mount"))
+        }
+        reply => reply,
+    }
+}
+
+/// It holds no descriptor meanwhile, which would keep the mount busy.
+async fn keep_renewed(env: Env, tls: MutualTls, dir: PathBuf) {
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        if tls.credential().subject.is_due(env.clock.system_ms())
+            && let Err(error) = renew(&tls, &dir).await
+        {
+            tracing::warn!(%error, "cannot renew the personal credential");
+        }
+    }
+}
+
+async fn renew(tls: &MutualTls, dir: &Path) -> io::Result<()> {
+    let Credential { subject, key, .. } = tls.credential();
+    let reply = ask(dir, &key).await?;
+    let issued = reply.personal.and_then(|personal| personal.certificates);
+    let renewed = Credential::new(issued.unwrap_or_default(), key)?;
+
+    // With another root, the paths of a running command would lead elsewhere.
+    let place = |subject: &Subject| (subject.id, subject.personal.as_ref().map(|personal| personal.root));
+    if place(&renewed.subject) != place(&subject) {
+        return Err(io::Error::other(format!("{} is another directory now", dir.display())));
+    }
+    tls.replace(renewed)
+}
+
+impl Client {
+    /// The mount's part. It must have established who asks, and with which rights.
+    ///
+    /// # Errors
+    /// The leader refuses, or does not answer within the connect timeout.
+    pub async fn give_access(&self, request: PersonalRequest) -> FsResult<AccessReply> {
+        let (env, config) = self.connection();
+        let mut reply = AccessReply {
+            masters: config.masters.clone(),
+            cluster_id: self.cluster_id(),
+            ..AccessReply::default()
+        };
+
+        // The configured masters may all have been replaced.
+        let leader = self.leader();
+        if !leader.is_empty() && !reply.masters.contains(&leader) {
+            reply.masters.push(leader);
+        }
+
+        if MutualTls::of(env).is_none() {
+            reply.authority_file =
+                config.authority_file.as_ref().map(|path| path.as_os_str().as_bytes().to_vec());
+            return Ok(reply);
+        }
+
+        let policy = Policy::Service { leader_timeout: config.connect_timeout };
+        reply.personal =
+            Some(dfs_admin::Client::new(env.clone(), &reply.masters, policy).call(request).await?);
+        Ok(reply)
+    }
+}
