@@ -26,3 +26,16 @@ pub fn dfs_mount_of(path: &Path) -> Option<PathBuf> {
     let (point, is_dfs) = above.max_by_key(|(point, _)| point.as_os_str().len())?;
     is_dfs.then_some(point)
 }
+
+/// Follows the symlinks of an absolute path until it enters a mount of dfs, as with a /home that is a link.
+pub fn resolve_outside_mounts(path: &Path) -> PathBuf {
+    let mut reached = PathBuf::new();
+    for name in path.components() {
+        let is_outside = dfs_mount_of(&reached).is_none();
+        reached.push(name);
+        if is_outside && !is_dfs_mount(&reached) && reached.is_symlink() {
+            reached = reached.canonicalize().unwrap_or(reached);
+        }
+    }
+    reached
+}

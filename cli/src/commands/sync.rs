@@ -6,10 +6,13 @@
 use crate::context::Context;
 use crate::each::Each;
 use crate::error::{About, CliError};
-use crate::{Result, json};
+use crate::{Result, json, mount_table};
+use dfs_client::{InodeNo, mount_ioctl};
+use nix::unistd::{AccessFlags, access};
 use std::fs::File;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
@@ -19,29 +22,34 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(365 * 86_400);
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
-    /// Where dfs is mounted (default: every dfs mount of this machine)
+    /// Where dfs is mounted, or any directory there (default: every dfs mount that you can use)
     #[arg(value_name = "MOUNTPOINT")]
     mountpoints: Vec<PathBuf>,
 }
 
 pub async fn run(context: &Context, args: Args) -> Result {
-    let mounted = crate::mount_table::dfs_mounts()?;
-    let wanted = if args.mountpoints.is_empty() {
-        mounted
-    } else {
-        for point in &args.mountpoints {
-            let full = std::path::absolute(point).about(point.display())?;
-            if !mounted.contains(&full) && !full.canonicalize().is_ok_and(|full| mounted.contains(&full)) {
-                return Err(CliError::failed(point.display(), "no dfs is mounted there"));
-            }
+    let is_implied = args.mountpoints.is_empty();
+    let wanted = if is_implied { mount_table::dfs_mounts()? } else { args.mountpoints.clone() };
+    for dir in &args.mountpoints {
+        let full = std::path::absolute(dir).about(dir.display())?;
+        if mount_table::dfs_mount_of(&mount_table::resolve_outside_mounts(&full)).is_none() {
+            return Err(CliError::failed(dir.display(), "no dfs is mounted there"));
         }
-        args.mountpoints
-    };
+    }
 
     let mut each = Each::new();
     let mut done = Vec::new();
     let limit = context.timeout_s.map(Duration::from_secs);
-    for (point, synced) in sync_mounts(wanted, limit, |point| File::open(point)?.sync_all()).await {
+    for (point, synced) in sync_mounts(wanted, limit, sync_mount).await {
+        // The user has written nothing through a mount that is closed to them.
+        let is_closed = || access(&point, AccessFlags::X_OK).is_err();
+        if is_implied
+            && synced.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied)
+            && is_closed()
+        {
+            continue;
+        }
+
         if each.record(synced.about(point.display()))?.is_some() {
             done.push(json::Name::new(point.as_os_str().as_bytes()));
         }
@@ -50,6 +58,12 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let line = format!("synced {} mount(s)", done.len());
     context.output.summary(&json::Synced { synced: done }, &line)?;
     each.finish()
+}
+
+fn sync_mount(dir: &Path) -> io::Result<()> {
+    let dir = File::open(dir)?;
+    // A bind mount does not show the root, and a user may not be allowed to open it.
+    if dir.metadata()?.ino() == InodeNo::ROOT.get() { dir.sync_all() } else { mount_ioctl::sync_mount(&dir) }
 }
 
 /// Syncs all at once: one whose cluster is gone may take as long as it is, and keeps no other one from being
