@@ -30,6 +30,8 @@ pub struct Remote {
     /// The process's file mode creation mask.
     pub umask: u32,
     pub current_dir: CurrentDir,
+    /// A mount has given it its credential.
+    pub is_personal: bool,
     /// Where the command's relative paths start.
     pub start: Arc<OnceCell<Start>>,
     /// Set once a path in a mount has stood for the mount's file.
@@ -98,20 +100,23 @@ impl Remote {
     /// Connects, for at most the configured time.
     pub async fn connect(env: Env, config: ClientConfig) -> Result<Self> {
         let masters = config.masters.join(",");
-        let identity = config
-            .secured(env.clone())
-            .ok()
-            .and_then(|env| Some(MutualTls::of(&env)?.credential().subject.name.clone()));
+        let subject =
+            config.secured(env.clone()).ok().and_then(|env| Some(MutualTls::of(&env)?.credential().subject));
+        let personal_root = subject.as_ref().and_then(|subject| Some(subject.personal.as_ref()?.root));
         let client = Client::connect(env, config).await.map_err(|error| {
             CliError::Failed(format!("cannot reach the cluster at {masters}: {}", reason(&error)))
         })?;
-        let current_dir = CurrentDir::of(&client.cluster_id(), &identity.unwrap_or_default());
+
+        let mut identity = subject.map(|subject| subject.name).unwrap_or_default();
+        identity.extend(personal_root.map(|root| format!("-{root}")));
+        let current_dir = CurrentDir::of(&client.cluster_id(), &identity);
 
         Ok(Self {
             client,
             cred: process_cred(),
             umask: process_umask(),
             current_dir,
+            is_personal: personal_root.is_some(),
             start: Arc::default(),
             translates: Arc::default(),
             has_no_typed_path: Arc::default(),

@@ -16,6 +16,7 @@ mod machine;
 mod machine_files;
 mod mount_table;
 mod output;
+mod personal;
 mod settings;
 mod transfer;
 mod typed_path;

@@ -9,8 +9,27 @@ use dfs_client::settings::{
 };
 use dfs_env::Env;
 use dfs_proto::limits::OPERATION_MS;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+/// Why there are no settings.
+pub struct Unusable {
+    pub error: CliError,
+    /// Why they or their credential cannot be read. None: they are wrong.
+    pub kind: Option<ErrorKind>,
+}
+
+impl From<SettingsError> for Unusable {
+    fn from(error: SettingsError) -> Self {
+        let kind = match &error {
+            SettingsError::Read { cause, .. } | SettingsError::Authority(cause) => Some(cause.kind()),
+            SettingsError::NoMasters => Some(ErrorKind::NotFound),
+            SettingsError::Parse { .. } | SettingsError::Address { .. } => None,
+        };
+        Self { error: CliError::Usage(error.to_string()), kind }
+    }
+}
 
 /// The settings for this run. Both files have the keys of `deploy/client.toml`.
 pub fn load(
@@ -19,12 +38,11 @@ pub fn load(
     masters: Option<&str>,
     credential: Option<&Path>,
     timeout_s: Option<u64>,
-) -> Result<ClientConfig> {
+) -> Result<ClientConfig, Unusable> {
     let load_with =
         |file: Option<&Path>, masters: Option<&str>| load_with_credential(env, file, masters, credential);
     if let Some(list) = masters {
-        parse_masters(list, "--masters or DFS_MASTERS")
-            .map_err(|error| CliError::Usage(error.to_string()))?;
+        parse_masters(list, "--masters or DFS_MASTERS")?;
     }
 
     let user_file =
@@ -39,12 +57,15 @@ pub fn load(
         result => result,
     }
     .map_err(|error| match error {
-        SettingsError::NoMasters => CliError::Usage(format!(
-            "no masters: give --masters HOST:PORT,… or set DFS_MASTERS \
+        SettingsError::NoMasters => Unusable {
+            kind: Some(ErrorKind::NotFound),
+            error: CliError::Usage(format!(
+                "no masters: give --masters HOST:PORT,… or set DFS_MASTERS \
              (for a local cluster: . .dfs/cluster.env), or write masters = [\"host:port\"] to {}",
-            user_file.as_deref().unwrap_or(Path::new(DEFAULT_PATH)).display()
-        )),
-        error => CliError::Usage(error.to_string()),
+                user_file.as_deref().unwrap_or(Path::new(DEFAULT_PATH)).display()
+            )),
+        },
+        error => error.into(),
     })?;
 
     // The machine's credential or TLS authority also applies to a user who has a personal settings file.
@@ -52,8 +73,7 @@ pub fn load(
         config.authority_file.is_none() && std::env::var_os(AUTHORITY_VARIABLE).is_none();
     if names_no_authority && inherits {
         // The machine's file may name no masters: these are known.
-        let machine = load_with(None, Some(&config.masters.join(",")))
-            .map_err(|error| CliError::Usage(error.to_string()))?;
+        let machine = load_with(None, Some(&config.masters.join(",")))?;
         config.authority_file = machine.authority_file;
     }
 
@@ -65,7 +85,7 @@ pub fn load(
 
 /// Settings with the time-outs that the user asks for. Mounts may wait for ever for a cluster
 /// (`operation_timeout_s = 0`), commands do not.
-fn with_timeouts(mut config: ClientConfig, timeout_s: Option<u64>) -> ClientConfig {
+pub fn with_timeouts(mut config: ClientConfig, timeout_s: Option<u64>) -> ClientConfig {
     if let Some(seconds) = timeout_s {
         config.connect_timeout = Duration::from_secs(seconds.max(1));
         config.operation_timeout = Some(Duration::from_secs(seconds.max(1)));

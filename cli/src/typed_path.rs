@@ -11,13 +11,18 @@
 //! An absolute path in a mount of this cluster stands for the file that the mount shows there, but only if it
 //! makes no sense as a path of the cluster: a command that works without a mount must not act elsewhere beside
 //! one. If it makes sense both ways, it is the cluster's, but is refused while the shell is in that mount.
+//!
+//! A session with a personal credential exists only beside a mount. For it, a path in a mount is never the
+//! cluster's, and may get there through symlinks.
 
 use crate::current_dir::{CWD_VARIABLE, CurrentDir};
 use crate::error::{About, CliError};
-use crate::file_access::{Last, Place, Remote, SYMLINKS_MAX, Start, components, join, missing};
+use crate::file_access::{
+    Last, Place, Remote, SYMLINKS_MAX, Start, components, ends_with_dot, join, missing,
+};
 use crate::{Result, format, mount_table};
 use dfs_client::InodeNo;
-use dfs_client::mount_ioctl::InodeIdentity;
+use dfs_client::mount_ioctl::{Description, InodeIdentity};
 use dfs_client::v1::Attr;
 use dfs_proto::limits::PATH_MAX;
 use rustix::fs::{AtFlags, CWD, StatxFlags};
@@ -101,16 +106,20 @@ impl Remote {
     pub async fn absolute_as(&self, path: &[u8], needs: Needs, last: Last) -> Result<Vec<u8>> {
         // An empty path must stay invalid.
         if !is_relative(path) {
-            return Ok(self.translated(path, needs).await?.unwrap_or_else(|| path.to_vec()));
+            return Ok(self
+                .translated(path, needs, follows(last, path))
+                .await?
+                .unwrap_or_else(|| path.to_vec()));
         }
 
         let start = self.start().await?;
         if start.is_shells {
             let local = path.to_vec();
-            let follows = last == Last::Follow || (last == Last::Keep && path.ends_with(b"/"));
-            let cause = match ask_mount(move || leaves_mount(&local, follows)).await {
+            let follows = follows(last, path);
+            let depth = components(&start.path).len();
+            let cause = match ask_mount(move || leaves(Path::new("."), depth, &local, follows)).await {
                 Some(false) => return Ok(join(&start.path, path)),
-                Some(true) => "leads out of the shell's mount, or through an absolute symlink",
+                Some(true) => "leads out of the shell's mount or your root, or through an absolute symlink",
                 None => "cannot be checked, because the shell's mount does not answer",
             };
             return Err(CliError::Usage(format!("'{}' {cause}: give an absolute path", format::name(path))));
@@ -191,7 +200,7 @@ impl Remote {
             return Ok(None);
         };
 
-        match self.through_mount(&point, &local).await {
+        match self.through_mount(&point, &local, true).await {
             Some(path) if self.is_shell_dir(&path).await => Ok(Some(path)),
             _ => Err(refusal(&format!(
                 "the shell is in {}, which this command cannot find in its cluster; the mount may be of another \
@@ -214,12 +223,16 @@ impl Remote {
         }
     }
 
-    async fn translated(&self, path: &[u8], needs: Needs) -> Result<Option<Vec<u8>>> {
+    async fn translated(&self, path: &[u8], needs: Needs, follows: bool) -> Result<Option<Vec<u8>>> {
         if CurrentDir::from_environment().is_some() || self.has_no_typed_path.load(Ordering::Relaxed) {
             return Ok(None);
         }
 
         let local = Path::new(OsStr::from_bytes(path));
+        if self.is_personal {
+            return Box::pin(self.translated_for_user(local, follows)).await;
+        }
+
         let Some(point) = mount_table::dfs_mount_of(local) else { return Ok(None) };
         if !self.is_absent(point.as_os_str().as_bytes()).await {
             return Box::pin(self.refuse_two_readings(&point, local)).await.map(|()| None);
@@ -229,7 +242,7 @@ impl Remote {
         if local.components().any(|name| name == Component::ParentDir) {
             return Ok(None);
         }
-        let Some(translated) = self.through_mount(&point, local).await else { return Ok(None) };
+        let Some(translated) = self.through_mount(&point, local, follows).await else { return Ok(None) };
 
         let could_be_created = needs == Needs::Nothing || (needs == Needs::Parent && local == point);
         let check = async || {
@@ -245,6 +258,24 @@ impl Remote {
         Ok(Some(translated))
     }
 
+    async fn translated_for_user(&self, typed: &Path, follows: bool) -> Result<Option<Vec<u8>>> {
+        let mut local = mount_table::resolve_outside_mounts(typed);
+        let Some(point) = mount_table::dfs_mount_of(&local) else { return Ok(None) };
+        if typed.as_os_str().as_bytes().ends_with(b"/") {
+            local.push("");
+        } else if ends_with_dot(typed.as_os_str().as_bytes()) {
+            local.push(".");
+        }
+
+        let translated = self.through_mount(&point, &local, follows).await.ok_or_else(|| {
+            let typed = format::name(typed.as_os_str().as_bytes());
+            CliError::Usage(format!(
+                "'{typed}' leads out of the mount or directory that this command works in"
+            ))
+        })?;
+        Ok(Some(translated))
+    }
+
     /// For a path below a mount point that the cluster has too. In that mount, it may come from `$PWD`.
     async fn refuse_two_readings(&self, point: &Path, local: &Path) -> Result {
         let shells_mount = std::env::current_dir().ok().and_then(|dir| mount_table::dfs_mount_of(&dir));
@@ -253,8 +284,8 @@ impl Remote {
         }
 
         let plain = PathBuf::from(OsString::from_vec(normalized(local.as_os_str().as_bytes())));
-        let Some(translated) = self.through_mount(point, &plain).await else { return Ok(()) };
-        let Some(top) = self.through_mount(point, point).await else { return Ok(()) };
+        let Some(translated) = self.through_mount(point, &plain, true).await else { return Ok(()) };
+        let Some(top) = self.through_mount(point, point, true).await else { return Ok(()) };
 
         // The cluster's own path may be what is mounted, or a symlink to it.
         if self.number_at(&top).await == self.number_at(point.as_os_str().as_bytes()).await {
@@ -275,22 +306,62 @@ impl Remote {
             .is_ok_and(|place| place.is_none_or(|place| place.attr.is_none()))
     }
 
-    async fn through_mount(&self, point: &Path, path: &Path) -> Option<Vec<u8>> {
-        let identify = {
-            let point = point.to_owned();
-            let path = path.to_owned();
-            move || if stays_inside(&point, &path) { InodeIdentity::of(&point).ok() } else { None }
+    /// The cluster's path of a path in a mount. None: this session cannot reach it, or might reach another file.
+    async fn through_mount(&self, point: &Path, path: &Path, follows: bool) -> Option<Vec<u8>> {
+        let (local_top, top) = match self.mounted_dir(point).await {
+            Some(top) => (point.to_owned(), top),
+            None => (self.root_on_the_way(point, path).await?, b"/".to_vec()),
         };
-        let identity = ask_mount(identify).await??;
+        let rest = path.as_os_str().as_bytes().strip_prefix(local_top.as_os_str().as_bytes())?;
+        let rest = rest.strip_prefix(b"/");
 
-        let attr = self.client.getattr(identity.ino()).await.ok()?;
-        if InodeIdentity::new(&self.client.cluster_id(), &attr) != identity {
+        let is_followed = {
+            let path = path.to_owned();
+            let rest = rest.unwrap_or_default().to_vec();
+            let is_strict = self.is_personal || local_top != point;
+            move || {
+                if is_strict {
+                    !leaves(&local_top, 0, &rest, follows)
+                } else {
+                    stays_inside(&local_top, &path)
+                }
+            }
+        };
+        if !ask_mount(is_followed).await? {
             return None;
         }
+        Some(rest.map_or_else(|| top.clone(), |rest| join(&top, rest)))
+    }
 
-        let top = self.path_of(identity.ino()).await.ok()?;
-        let rest = path.as_os_str().as_bytes().strip_prefix(point.as_os_str().as_bytes())?;
-        Some(rest.strip_prefix(b"/").map_or_else(|| top.clone(), |rest| join(&top, rest)))
+    /// The path of the directory at a mount's top.
+    async fn mounted_dir(&self, point: &Path) -> Option<Vec<u8>> {
+        let point = point.to_owned();
+        let describe = move || Some((InodeIdentity::of(&point).ok()?, Description::of(&point).ok()));
+        let (identity, description) = ask_mount(describe).await??;
+
+        // A confined identity knows its root as inode 1, and all others by another number.
+        let number = match description {
+            Some(mount) if identity.ino() == InodeNo::ROOT && mount.root != 0 => InodeNo(mount.root),
+            _ => identity.ino(),
+        };
+        let attr = self.client.getattr(number).await.ok()?;
+        if !identity.is_same_inode(&InodeIdentity::new(&self.client.cluster_id(), &attr)) {
+            return None;
+        }
+        self.path_of(InodeNo(attr.ino)).await.ok()
+    }
+
+    /// The directory between a mount's top and a path that is the root of this confined session.
+    async fn root_on_the_way(&self, point: &Path, path: &Path) -> Option<PathBuf> {
+        let root = Attr { ino: self.client.root_number(), ..self.client.getattr(InodeNo::ROOT).await.ok()? };
+        let root = InodeIdentity::new(&self.client.cluster_id(), &root);
+
+        let dirs: Vec<_> = path.ancestors().take_while(|dir| *dir != point).map(Path::to_owned).collect();
+        let is_root =
+            move |dir: &PathBuf| dir.is_dir() && InodeIdentity::of(dir).is_ok_and(|found| found == root);
+        let found = ask_mount(move || dirs.into_iter().rfind(is_root)).await??;
+        // Without a trailing slash.
+        Some(found.components().as_path().to_owned())
     }
 
     /// The path of a directory, from the listings of the directories above it.
@@ -350,18 +421,24 @@ pub fn normalized(path: &[u8]) -> Vec<u8> {
     [b"/".to_vec(), names.join(&b'/')].concat()
 }
 
+/// Whether a command follows a symlink at the end of this path.
+fn follows(last: Last, path: &[u8]) -> bool {
+    last == Last::Follow || (last == Last::Keep && path.ends_with(b"/"))
+}
+
 fn is_relative(path: &[u8]) -> bool {
     !path.is_empty() && !path.starts_with(b"/")
 }
 
-/// Whether a relative path passes through something that the shell and the cluster resolve differently: `..`
-/// at the mount's top, another mount, or an absolute symlink.
-fn leaves_mount(path: &[u8], follows_last: bool) -> bool {
+/// Whether a relative path passes through something that this machine and the cluster resolve differently: `..`
+/// at the mount's top or the session's root, another mount, or an absolute symlink. `depth`: how far `start` is
+/// below that root.
+fn leaves(start: &Path, mut depth: usize, path: &[u8], follows_last: bool) -> bool {
     let mount = |path: &Path| {
         let found = rustix::fs::statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::MNT_ID).ok()?;
         Some((found.stx_dev_major, found.stx_dev_minor, found.stx_mnt_id))
     };
-    let mut reached = PathBuf::from(".");
+    let mut reached = start.join(".");
     let own = mount(&reached);
 
     let mut remaining = components(path);
@@ -370,6 +447,11 @@ fn leaves_mount(path: &[u8], follows_last: bool) -> bool {
     while links <= SYMLINKS_MAX
         && let Some(name) = remaining.pop_front()
     {
+        if name == b".." && depth == 0 {
+            return true;
+        }
+
+        depth = if name == b".." { depth - 1 } else { depth + 1 };
         reached.push(OsStr::from_bytes(&name));
         if mount(&reached).is_some_and(|found| Some(found) != own) {
             return true;
@@ -383,6 +465,7 @@ fn leaves_mount(path: &[u8], follows_last: bool) -> bool {
             }
 
             links += 1;
+            depth -= 1;
             reached.pop();
             remaining = components(target.as_os_str().as_bytes()).into_iter().chain(remaining).collect();
         }

@@ -29,24 +29,33 @@ const MANY_FILES: u64 = 5_000_000;
 const FAILED: &str = "failed";
 const NEW_CREDENTIAL: &str =
     "get a new credential with `dfs access create` or `dfs cluster join`, and name it in DFS_CREDENTIAL";
+const ASK_FOR_CREDENTIAL: &str =
+    "ask an admin for a credential of your own (`dfs user add`), and name it in DFS_CREDENTIAL";
 const SET_CLOCK: &str = "on that machine and the masters, run: timedatectl set-ntp true";
 
 #[derive(Default)]
 struct Report(Vec<Finding>);
 
-pub async fn run(context: &Context) -> Result {
+pub async fn run(context: &mut Context) -> Result {
     let mut report = Report::default();
     let progress = context.output.activity("checking");
     report.check_kernel(&std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default());
     report.check_fuse()?;
     report.check_programs();
 
-    if let Err(error) = report.check_connection(context).await {
-        report.fail(
-            "settings",
-            error.line().unwrap_or_default(),
-            "correct the setting, or create one with `dfs cluster join` or `dfs local up`",
-        );
+    if let Err(error) = context.fall_back_to_mount().await {
+        report.fail("credential", error.line().unwrap_or_default(), ASK_FOR_CREDENTIAL);
+    } else if let Err(error) = report.check_connection(context).await {
+        let fix = if context.may_not_read_settings() {
+            "ask an admin to mount the cluster here: on a mount you need no credential"
+        } else {
+            "correct the setting, or create one with `dfs cluster join` or `dfs local up`"
+        };
+        report.fail("settings", error.line().unwrap_or_default(), fix);
+    }
+
+    if context.through_mount.is_some() {
+        report.refer_to_admin();
     }
 
     progress.finish_and_clear();
@@ -88,12 +97,21 @@ impl Report {
         self.0.push(Finding { check, status: FAILED, detail: detail.to_owned(), fix: Some(fix.to_owned()) });
     }
 
+    /// For a user who can change neither this machine nor the servers.
+    fn refer_to_admin(&mut self) {
+        // The user has a mount already.
+        self.0.retain(|finding| finding.check != "FUSE");
+        for fix in self.0.iter_mut().filter_map(|finding| finding.fix.as_mut()) {
+            fix.insert_str(0, "ask an admin to ");
+        }
+    }
+
     fn check_kernel(&mut self, release: &str) {
         let numbers =
             release.split(|c: char| !c.is_ascii_digit()).map_while(|number| number.parse::<u32>().ok());
         let detail = format!("Linux {}", release.trim());
         if numbers.clone().lt(OLDEST_KERNEL) {
-            self.warn("kernel", &detail, "to mount on this machine, install Linux 5.15 or later");
+            self.warn("kernel", &detail, "install Linux 5.15 or later, to mount on this machine");
         } else if numbers.lt(EXACT_READS_KERNEL) {
             let detail = format!(
                 "{detail} lacks exact reads: mounts use cache=kernel, so a read can return zeroes \
@@ -214,10 +232,24 @@ impl Report {
                 .map_err(|error| (true, error.line().unwrap_or_default().to_owned()))
         };
 
+        if let Some((point, _)) = &context.through_mount {
+            let point = point.display();
+            match answer {
+                Ok(_) => {
+                    self.otherwise_ok("credential", &format!("none needed: you have your rights on {point}"));
+                }
+                Err((_, cause)) => self.fail("cluster", &cause, "run `dfs doctor` on a master"),
+            }
+            return Ok(());
+        }
+
         let status = match answer {
             Ok(status) => status,
             Err((is_refused, cause)) => {
-                let (check, fix) = if is_refused {
+                let (check, fix) = if is_refused && subject.is_some_and(|subject| subject.role == Role::User)
+                {
+                    ("credential", ASK_FOR_CREDENTIAL)
+                } else if is_refused {
                     ("credential", NEW_CREDENTIAL)
                 } else {
                     ("cluster", "start a majority of the masters, and check their logs")

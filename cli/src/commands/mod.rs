@@ -227,17 +227,56 @@ enum Command {
     JsonSchema,
 }
 
+impl Command {
+    /// Whether a user can run it with the rights that a mount gives.
+    const fn is_personal(&self) -> bool {
+        matches!(
+            self,
+            Self::Put(_)
+                | Self::Get(_)
+                | Self::Cat(_)
+                | Self::Append(_)
+                | Self::Ls(_)
+                | Self::Tree(_)
+                | Self::Rm(_)
+                | Self::Mkdir(_)
+                | Self::Mv(_)
+                | Self::Cp(_)
+                | Self::Ln(_)
+                | Self::Chmod(_)
+                | Self::Chown(_)
+                | Self::Cd(_)
+                | Self::Pwd
+                | Self::Stat(_)
+                | Self::Set(_)
+                | Self::Warm(_)
+                | Self::Df(_)
+                | Self::Du(_)
+                | Self::Snapshot(_)
+                | Self::Trash(_)
+                | Self::Versions(_)
+                | Self::Quota(_)
+                | Self::Top(_)
+                | Self::Bench(_)
+        )
+    }
+}
+
 /// Runs the command that the command line names.
 pub async fn run(cli: Cli) -> Result {
     let output = Output { json: cli.json, quiet: cli.quiet };
-    let context = Context {
+    let mut context = Context {
         env: Env::real(),
         output,
         masters: cli.masters,
         credential: cli.credential,
         config_file: cli.config,
         timeout_s: cli.timeout,
+        through_mount: None,
     };
+    if cli.command.is_personal() {
+        Box::pin(context.fall_back_to_mount()).await?;
+    }
 
     match cli.command {
         Command::Access(command) => access::run(&context, command).await,
@@ -262,7 +301,7 @@ pub async fn run(cli: Cli) -> Result {
         Command::Pwd => context.with_remote(async |remote| cd::pwd(&context, remote).await).await,
         Command::Local(command) => return local::run(output, command),
         Command::Cache(command) => return cache::run(output, command),
-        Command::Doctor => doctor::run(&context).await,
+        Command::Doctor => doctor::run(&mut context).await,
         Command::Bench(args) => bench::run(&context, args).await,
         Command::Completions { shell } => return completions::script(output, Cli::command(), shell),
         Command::ManPages { dir } => return completions::man_pages(Cli::command(), &dir),
@@ -308,7 +347,9 @@ pub async fn run(cli: Cli) -> Result {
         Command::Sync(args) => sync::run(&context, args).await,
     }?;
 
-    access::renew_if_due(&context).await;
+    if context.through_mount.is_none() {
+        access::renew_if_due(&context).await;
+    }
     Ok(())
 }
 

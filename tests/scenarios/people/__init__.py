@@ -1,0 +1,1 @@
+"""What users do for themselves, and what an admin does for them."""
