@@ -7,6 +7,7 @@
 //! fs/fuse/dev.c), and never the mapping. The ids then come from `/proc` as well. They mean nothing on an
 //! idmapped mount, so the kernel's check is the only one for a caller that may be using such a mount.
 
+use super::overlay::{self, Access, Admitted};
 use super::state::MountState;
 use crate::procfs::{self, Rights};
 use dfs_proto::InodeNo;
@@ -26,18 +27,28 @@ pub struct Caller {
     pub thread: u32,
     /// The owner of the inode that the request creates, if it creates one.
     owner: Option<Owner>,
+    /// Set for a request in the work directory of an overlayfs.
+    admitted: Option<Admitted>,
 }
 
 impl Caller {
     pub fn of(request: &Request) -> Self {
         let uid = request.uid().unwrap_or(NO_ID);
         let gid = request.gid().unwrap_or(NO_ID);
-        Self { uid, gid, thread: request.pid(), owner: None }
+        Self { uid, gid, thread: request.pid(), owner: None, admitted: None }
     }
 
     /// The caller of a request that may create an inode.
     pub fn creating(request: &Request, owner: impl Into<Option<Owner>>) -> Self {
         Self { owner: owner.into(), ..Self::of(request) }
+    }
+
+    /// The caller of a request about a name in `dir`, for which the kernel has checked this access.
+    pub fn within(self, fs: &MountState, dir: InodeNo, access: Access) -> Self {
+        if self.uid == 0 {
+            return self;
+        }
+        Self { admitted: fs.inodes.closed_owner(dir).map(|owner| Admitted { owner, access }), ..self }
     }
 
     /// Whether the kernel has sent the caller's ids.
@@ -70,6 +81,28 @@ impl Caller {
         if !self.has_ids() && name.starts_with(POLICY_PREFIX) { cred.without_capabilities() } else { cred }
     }
 
+    /// The credentials with which overlayfs marks a directory in its work directory as opaque. None: this is
+    /// another request.
+    pub fn opaque_cred(self, fs: &MountState, ino: InodeNo, name: &[u8]) -> Option<Cred> {
+        if self.uid == 0
+            || !self.has_ids()
+            || ![overlay::TRUSTED_OPAQUE, overlay::USER_OPAQUE].contains(&name)
+        {
+            return None;
+        }
+        let alias = fs.inodes.aliases.latest(ino, |_| true)?;
+        fs.inodes.closed_owner(alias.dir)?;
+
+        // The kernel demands CAP_SYS_ADMIN for it, whatever attributes it has cached (`xattr_permission`).
+        if name == overlay::TRUSTED_OPAQUE {
+            return Some(Cred::default());
+        }
+
+        // The directory may lack write permission, which its owner could add.
+        let over_own = Admitted { owner: (self.uid, self.gid), access: Access::Change };
+        Some(Self { admitted: Some(over_own), ..self }.cred(fs))
+    }
+
     /// The credentials for a read-only request. The kernel has already admitted a caller that may read
     /// everything, such as a backup program, so the request goes to the masters as root. Under root squashing
     /// that would not help.
@@ -93,7 +126,12 @@ impl Caller {
                 Some((uid, _)) if uid != self.uid => procfs::mounter_capabilities(self.thread, self.uid),
                 _ => rights.capabilities,
             };
-            (Cred { groups: rights.groups, ..self.without_groups() }, capabilities)
+            let cred = Cred { groups: rights.groups, ..self.without_groups() };
+            let capabilities = match self.admitted {
+                Some(admitted) => Some(admitted.capabilities(&cred, capabilities)),
+                None => capabilities,
+            };
+            (cred, capabilities)
         } else {
             self.identify(fs, rights)
         };

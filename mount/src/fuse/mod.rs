@@ -18,6 +18,7 @@ mod invalidation;
 pub mod metrics;
 mod name_cache;
 mod ops;
+mod overlay;
 mod reply;
 mod state;
 pub mod takeover;

@@ -65,6 +65,8 @@ struct InodeEntry {
     /// The owner last reported to the kernel, and when the kernel has certainly stored it, in seconds since
     /// the mount.
     owner: Option<(u32, u32)>,
+    /// The uid and gid of a directory that the kernel has only ever seen with them and with mode 000.
+    closed_owner: Option<Box<(u32, u32)>>,
     /// The size last reported to the kernel.
     size: u64,
     kernel_size: KernelSize,
@@ -90,7 +92,10 @@ impl InodeEntry {
         }
     }
 
-    fn report_owner(&mut self, uid: u32, now: u32) {
+    fn report_owner(&mut self, reported: &Attr, now: u32) {
+        let Attr { uid, gid, mode, .. } = *reported;
+        self.closed_owner.take_if(|owner| **owner != (uid, gid) || mode & 0o777 != 0);
+
         match self.owner {
             None => self.owner = Some((uid, 0)),
             Some((before, _)) if before != uid => self.owner = Some((uid, now.saturating_add(2))),
@@ -152,6 +157,8 @@ pub struct SavedInode {
     pub size: u64,
     /// As [`InodeTable::owner`].
     pub owner: Option<(u32, bool)>,
+    /// As [`InodeTable::closed_owner`].
+    pub closed_owner: Option<(u32, u32)>,
     pub names: Vec<SavedName>,
 }
 
@@ -282,7 +289,7 @@ impl InodeTable {
         let attr = seconds(passed + attr);
         if let Some(known) = self.shard(InodeNo(reported.ino)).get_mut(&InodeNo(reported.ino)) {
             known.report_rights(reported);
-            known.report_owner(reported.uid, seconds(passed));
+            known.report_owner(reported, seconds(passed));
             known.is_file = reported.kind() == Kind::File;
             // Another name of the inode may be cached for longer.
             known.name = name.max(known.name);
@@ -296,7 +303,7 @@ impl InodeTable {
         let passed = self.began.elapsed();
         if let Some(known) = self.shard(InodeNo(reported.ino)).get_mut(&InodeNo(reported.ino)) {
             known.report_rights(reported);
-            known.report_owner(reported.uid, seconds(passed));
+            known.report_owner(reported, seconds(passed));
             known.is_dir = reported.kind() == Kind::Dir;
             known.attr = seconds(passed + attr);
             known.size = reported.size;
@@ -339,7 +346,7 @@ impl InodeTable {
     pub fn attr_shown(&self, reported: &Attr) {
         if let Some(known) = self.shard(InodeNo(reported.ino)).get_mut(&InodeNo(reported.ino)) {
             known.report_rights(reported);
-            known.report_owner(reported.uid, self.now());
+            known.report_owner(reported, self.now());
         }
     }
 
@@ -354,6 +361,20 @@ impl InodeTable {
     #[must_use]
     pub fn owner(&self, ino: InodeNo) -> Option<(u32, bool)> {
         self.shard(ino).get(&ino)?.owner.map(|(uid, settled_at)| (uid, settled_at <= self.now()))
+    }
+
+    /// Records a new directory with mode 000, before the reply that shows it to the kernel.
+    pub fn created_closed(&self, attr: &Attr) {
+        let ino = InodeNo(attr.ino);
+        let closed =
+            InodeEntry { closed_owner: Some(Box::new((attr.uid, attr.gid))), ..InodeEntry::default() };
+        self.shard(ino).entry(ino).or_insert_with(|| Box::new(closed));
+    }
+
+    /// The uid and gid of such a directory, unless the kernel has since been shown others, or any permission.
+    #[must_use]
+    pub fn closed_owner(&self, dir: InodeNo) -> Option<(u32, u32)> {
+        self.shard(dir).get(&dir)?.closed_owner.as_deref().copied()
     }
 
     /// When this time will have passed, in seconds since the mount.
@@ -470,7 +491,18 @@ impl InodeTable {
                 let size = known.size.max(known.kernel_size.largest());
                 let names = self.names_to_save(*ino, is_dir);
                 let owner = known.owner.map(|(uid, settled_at)| (uid, settled_at <= now));
-                SavedInode { ino: ino.get(), lookups, is_dir, has_pages, gives_rights, size, owner, names }
+                let closed_owner = known.closed_owner.as_deref().copied();
+                SavedInode {
+                    ino: ino.get(),
+                    lookups,
+                    is_dir,
+                    has_pages,
+                    gives_rights,
+                    size,
+                    owner,
+                    closed_owner,
+                    names,
+                }
             }));
         }
         saved
@@ -491,7 +523,9 @@ impl InodeTable {
     pub fn restore(&self, saved: Vec<SavedInode>) {
         let reply = NameReply::to(0);
         let soon = self.now().saturating_add(2);
-        for SavedInode { ino, lookups, is_dir, has_pages, gives_rights, size, owner, names } in saved {
+        for SavedInode { ino, lookups, is_dir, has_pages, gives_rights, size, owner, closed_owner, names } in
+            saved
+        {
             // A directory's pages hold its listing.
             let ino = InodeNo(ino);
             let has_pages = has_pages || is_dir;
@@ -507,6 +541,7 @@ impl InodeTable {
                 kernel_size: KernelSize::inherited(size),
                 rights,
                 owner: owner.map(|(uid, is_settled)| (uid, if is_settled { 0 } else { soon })),
+                closed_owner: closed_owner.map(Box::new),
                 ..InodeEntry::default()
             };
             self.shard(ino).insert(ino, Box::new(known));
@@ -553,6 +588,21 @@ impl GrantedRights {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_directory_stays_closed_only_while_the_kernel_has_seen_nothing_else() {
+        let closed = Attr { ino: 9, kind: Kind::Dir.into(), uid: 3, gid: 4, ..Attr::default() };
+        for other in [Attr { mode: 0o010, ..closed }, Attr { uid: 5, ..closed }, Attr { gid: 5, ..closed }] {
+            let inodes = InodeTable::new(InodeNo::ROOT);
+            inodes.created_closed(&closed);
+            inodes.record_attr(&closed, Duration::ZERO);
+            assert_eq!(inodes.closed_owner(InodeNo(9)), Some((3, 4)));
+
+            inodes.attr_shown(&other);
+            inodes.record_attr(&closed, Duration::ZERO);
+            assert_eq!(inodes.closed_owner(InodeNo(9)), None);
+        }
+    }
 
     const INO: InodeNo = InodeNo(7);
 

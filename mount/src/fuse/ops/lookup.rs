@@ -5,6 +5,7 @@ use crate::fuse::file_cache::attrs::Use;
 use crate::fuse::interrupt::InterruptPolicy;
 use crate::fuse::metrics::METADATA_CACHE;
 use crate::fuse::name_cache::LeasedName;
+use crate::fuse::overlay::Access;
 use crate::fuse::reply::{Responder, at_once};
 use crate::fuse::state::{Dfs, MountState};
 use dfs_proto::InodeNo;
@@ -53,7 +54,7 @@ impl Dfs {
         METADATA_CACHE.count(unanswered.is_none());
         let Some(reply) = unanswered else { return };
         let child = bytes::Bytes::copy_from_slice(child);
-        let caller = Caller::of(request);
+        let caller = Caller::of(request).within(fs, parent, Access::Search);
         fs.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             let client = &fs.client;
             // With file handles (NFS, open_by_handle_at) the kernel asks for these two as well.

@@ -35,7 +35,7 @@ impl Dfs {
         let replace = flags.contains(XattrFlags::XATTR_REPLACE);
         self.change(request, reply, move |fs, caller| async move {
             let _locked = fs.inodes.names.request_in(ino);
-            let cred = caller.xattr_cred(&fs, &key);
+            let cred = caller.opaque_cred(&fs, ino, &key).unwrap_or_else(|| caller.xattr_cred(&fs, &key));
             fs.hint_name(ino);
             Box::pin(fs.mark_bucket_copy(&cred, ino, &key)).await?;
 

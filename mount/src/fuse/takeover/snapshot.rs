@@ -145,7 +145,8 @@ impl MountState {
 }
 
 fn encode_inode(inode: SavedInode) -> takeover::Inode {
-    let SavedInode { ino, lookups, is_dir, has_pages, gives_rights, size, owner, names } = inode;
+    let SavedInode { ino, lookups, is_dir, has_pages, gives_rights, size, owner, closed_owner, names } =
+        inode;
     let names = names.into_iter().map(|SavedName { parent, name, left }| {
         // Rounded up: the record must not expire before the kernel's entry.
         let left_ms = u64::try_from(left.as_millis() + 1).unwrap_or(u64::MAX);
@@ -154,7 +155,19 @@ fn encode_inode(inode: SavedInode) -> takeover::Inode {
     let owner_in_flight = matches!(owner, Some((_, false)));
     let owner = owner.map(|(uid, _)| uid);
     let names = names.collect();
-    takeover::Inode { ino, lookups, is_dir, has_pages, gives_rights, size, names, owner, owner_in_flight }
+    let closed_group = closed_owner.map(|(_, gid)| gid);
+    takeover::Inode {
+        ino,
+        lookups,
+        is_dir,
+        has_pages,
+        gives_rights,
+        size,
+        names,
+        owner,
+        owner_in_flight,
+        closed_group,
+    }
 }
 
 fn decode_inode(inode: takeover::Inode) -> SavedInode {
@@ -168,13 +181,25 @@ fn decode_inode(inode: takeover::Inode) -> SavedInode {
         names,
         owner,
         owner_in_flight,
+        closed_group,
     } = inode;
 
+    let closed_owner = owner.zip(closed_group);
     let owner = owner.map(|uid| (uid, !owner_in_flight));
     let names = names.into_iter().map(|takeover::Name { parent, name, left_ms }| SavedName {
         parent,
         name,
         left: Duration::from_millis(left_ms),
     });
-    SavedInode { ino, lookups, is_dir, has_pages, gives_rights, size, owner, names: names.collect() }
+    SavedInode {
+        ino,
+        lookups,
+        is_dir,
+        has_pages,
+        gives_rights,
+        size,
+        owner,
+        closed_owner,
+        names: names.collect(),
+    }
 }

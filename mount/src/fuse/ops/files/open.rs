@@ -5,6 +5,7 @@ use crate::fuse::caller::Caller;
 use crate::fuse::convert::open_flags;
 use crate::fuse::file_cache::write_queue::EarlierWrites;
 use crate::fuse::interrupt::InterruptPolicy;
+use crate::fuse::overlay::Access;
 use crate::fuse::reply::Responder;
 use crate::fuse::state::{Dfs, MountState};
 use crate::kernel_cache::names::NameReply;
@@ -26,7 +27,7 @@ impl Dfs {
         flags: i32,
         reply: ReplyCreate,
     ) {
-        let caller = Caller::creating(request, owner);
+        let caller = Caller::creating(request, owner).within(&self.0, InodeNo(create.parent), Access::Change);
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             fs.create(caller, create, flags, answer).await;
         });

@@ -5,8 +5,10 @@ mod bucket_files;
 use crate::fuse::caller::Caller;
 use crate::fuse::convert::name;
 use crate::fuse::interrupt::InterruptPolicy;
+use crate::fuse::name_cache::LeasedName;
+use crate::fuse::overlay::{self, Access};
 use crate::fuse::reply::{Responder, at_once};
-use crate::fuse::state::Dfs;
+use crate::fuse::state::{Dfs, MountState};
 use bytes::Bytes;
 use dfs_client::{Client, Journal};
 use dfs_proto::posix::credentials::SET_GID;
@@ -16,6 +18,16 @@ use fuser::{Errno, Owner, RenameFlags, ReplyEmpty, ReplyEntry, Request};
 use std::ffi::OsStr;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
+
+impl MountState {
+    /// Records an inode that a request has made, and returns its name for the reply.
+    fn made<'n>(&self, parent: InodeNo, name: &'n [u8], attr: &v1::Attr) -> LeasedName<'n> {
+        if overlay::is_work_directory(name, attr) {
+            self.inodes.created_closed(attr);
+        }
+        self.names.created_name(parent, name, attr)
+    }
+}
 
 impl Dfs {
     /// Changes names in a directory if that needs no wait, not even for the caller's groups.
@@ -63,7 +75,7 @@ impl Dfs {
         };
 
         let name = Bytes::copy_from_slice(name);
-        let caller = Caller::of(request);
+        let caller = Caller::of(request).within(&self.0, parent, Access::Change);
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             let remove = async {
                 if bucket_files::is_name(&name) {
@@ -101,8 +113,7 @@ impl Dfs {
 
         let respond = |reply, result: FsResult<v1::Attr>| {
             let created = create.as_ref().ok().zip(result.as_ref().ok());
-            let name = created
-                .map(|(create, attr)| self.0.names.created_name(InodeNo(create.parent), &create.name, attr));
+            let name = created.map(|(create, attr)| self.0.made(InodeNo(create.parent), &create.name, attr));
             Responder::at_once(request, reply).entry(&self.0, result, name);
         };
         let Some(reply) = at_once(reply, create_at_once, respond) else { return };
@@ -114,12 +125,13 @@ impl Dfs {
                 Err(error) => return answer.fail(&error),
             };
             let parent = InodeNo(create.parent);
+            let caller = caller.within(&fs, parent, Access::Change);
             let name = create.name.clone();
             let _locked = fs.inodes.names.request_in(parent);
             let result = fs.client.create(&caller.cred(&fs), create).await.map(|entry| entry.attr);
 
             fs.changed_by(caller.thread, [parent]);
-            let name = result.as_ref().ok().map(|attr| fs.names.created_name(parent, &name, attr));
+            let name = result.as_ref().ok().map(|attr| fs.made(parent, &name, attr));
             answer.entry(&fs, result, name);
         });
     }
@@ -146,7 +158,7 @@ impl Dfs {
             return reply.error(Errno::EINVAL);
         }
 
-        let caller = Caller::creating(request, owner);
+        let caller = Caller::creating(request, owner).within(&self.0, parent, Access::MoveOut);
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             let cred = caller.cred(&fs);
             let client = &fs.client;
@@ -206,7 +218,7 @@ impl Dfs {
         let ino = self.inode(node);
         let parent = self.inode(new_parent);
         let child = name(new_child);
-        let caller = Caller::of(request);
+        let caller = Caller::of(request).within(&self.0, parent, Access::Change);
         self.0.serve(request, reply, InterruptPolicy::Killed, move |fs, answer| async move {
             let _locked = fs.inodes.names.request_in(parent);
             if let Err(error) = fs.crash.check_complete(ino) {
