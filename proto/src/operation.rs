@@ -327,8 +327,8 @@ impl v1::TreeChange {
             execution: Execution {
                 cost: cost(self.restores_settings() || matches!(op, Some(Op::TakePlace(_)))),
                 full_disk: if deletes { FullDisk::Allowed } else { FullDisk::Refused },
-                feature: Some(if self.mirror.is_some() {
-                    Feature { level: FeatureLevel::V7, name: crate::mirror::FEATURE }
+                feature: Some(if let Some(mirror) = &self.mirror {
+                    mirror.feature()
                 } else if matches!(op, Some(Op::SetAuditOpens(_))) {
                     AUDIT
                 } else if matches!(op, Some(Op::TakePlace(_))) {

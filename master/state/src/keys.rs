@@ -70,6 +70,7 @@
 //! 51   identity                                LockGrant
 //! 52   identity, seconds since 1970            LockCharge: the sum of those that end then
 //! 53   0 or, once promoted, 1; directory       MirrorRow, of a mirror's target
+//! 53   2, directory, id                        a SettingList of its mirror, compressed
 //! 54   directory, snapshot name                MirrorHold, at a mirror's source
 //! 55   identity                                IdentityKeysRow
 //! 56   identity, inverted number               ShareLinkRow

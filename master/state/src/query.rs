@@ -81,9 +81,7 @@ fn answer(kv: &dyn Kv, root: InodeNo, cred: &Cred, query: &v1::Query) -> OpResul
         Some(Op::Tree(v1::TreeQuery { ino, cursor, changes: Some(query), .. })) => {
             Ok(Body::Data(changes::page(tx, cred, InodeNo(*ino), query, cursor)?.compressed()?))
         }
-        Some(Op::Tree(op)) if op.mirrors => {
-            mirrors::report::answer(tx, &reader.cluster, cred, InodeNo(op.ino))
-        }
+        Some(Op::Tree(op)) if op.mirrors => mirrors::report::answer(tx, &reader.cluster, cred, op),
         Some(Op::Tree(op)) if op.accounts.is_some() => {
             super::usage::report::answer(tx, &reader.cluster, cred, op).map(Body::Quotas)
         }

@@ -1,7 +1,8 @@
-//! The encodings that save bytes between sites: of read replies, and of the pages of a change list.
+//! The encodings that save bytes between sites: of read replies, of the pages of a change list, and of lists
+//! of settings.
 
 use crate::limits::MESSAGE_MAX;
-use crate::v1::{ChangePage, ErrorCode, ReadEncoding, ReadReply};
+use crate::v1::{ChangePage, ErrorCode, ReadEncoding, ReadReply, SettingList, StoredSettings};
 use crate::{FsError, FsResult};
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
@@ -10,6 +11,8 @@ use std::io;
 
 /// The fastest regular level. It passes over incompressible data at memory speed.
 const LEVEL: i32 = 1;
+/// The most bytes of a list of settings before compression.
+const SETTINGS_BYTES_MAX: usize = 64 << 20;
 
 fn corrupt(cause: impl std::fmt::Display) -> FsError {
     FsError::new(ErrorCode::ErrorCorrupt, format!("corrupt data: {cause}"))
@@ -64,6 +67,35 @@ impl ChangePage {
     /// `ErrorCorrupt`.
     pub fn from_compressed(data: &[u8]) -> FsResult<Self> {
         Self::decode(&zstd::bulk::decompress(data, MESSAGE_MAX).map_err(corrupt)?[..]).map_err(corrupt)
+    }
+}
+
+impl StoredSettings {
+    /// # Errors
+    /// `ErrorTooBig`.
+    pub fn new(list: &SettingList) -> FsResult<Self> {
+        if list.encoded_len() > SETTINGS_BYTES_MAX {
+            return Err(FsError::new(ErrorCode::ErrorTooBig, "there are too many quotas and schedules"));
+        }
+
+        let data = zstd::bulk::compress(&list.encode_to_vec(), LEVEL).map_err(corrupt)?;
+        Ok(Self { id: Self::id_of(&data), data: data.into() })
+    }
+
+    #[must_use]
+    pub fn id_of(data: &[u8]) -> u64 {
+        digest(&SHA256, data).as_ref().first_chunk().map_or(0, |start| u64::from_be_bytes(*start))
+    }
+
+    /// # Errors
+    /// `ErrorCorrupt`.
+    pub fn list(&self) -> FsResult<SettingList> {
+        if self.id != Self::id_of(&self.data) {
+            return Err(corrupt("a list of settings has another checksum"));
+        }
+
+        let plain = zstd::bulk::decompress(&self.data, SETTINGS_BYTES_MAX).map_err(corrupt)?;
+        SettingList::decode(&plain[..]).map_err(corrupt)
     }
 }
 

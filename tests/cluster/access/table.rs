@@ -184,6 +184,8 @@ fn mirror_operations(dir: u64, empty: u64, snapshot: u64) -> Vec<(request::Op, &
     let hold = |op| mirror(dir, Mirror::Hold(message!(MirrorHold {})), Some(op));
     let claim = |dir, first| mirror(dir, Mirror::Claim(message!(MirrorClaim { first: Some(first) })), None);
     let promoted = message!(MirrorRow { state: State::Promoted.into() });
+    let no_settings = v1::StoredSettings::new(&message!(SettingList {})).expect("small");
+    let no_quota = Change::SetQuota(message!(Quota {}));
 
     vec![
         (ask(message!(TreeQuery { ino: dir, changes: Some(changes.into()) })), "......s"),
@@ -192,6 +194,8 @@ fn mirror_operations(dir: u64, empty: u64, snapshot: u64) -> Vec<(request::Op, &
         (hold(Change::DeleteSnapshot("mirror-1".into())), "....pps"),
         (hold(Change::DeleteSnapshot("mirror-admin".into())), "pppppps"),
         (claim(empty, message!(MirrorRow {})), "...rpps"),
+        (mirror(empty, Mirror::Store(no_settings), None), "...rpps"),
+        (mirror(empty, Mirror::Apply(message!(ApplySetting {})), Some(no_quota)), "...rpps"),
         (mirror(empty, Mirror::Save(promoted), None), "...rpps"),
         (claim(dir, message!(MirrorRow { has_own_files: true })), ".pprpps"),
     ]

@@ -30,9 +30,48 @@ impl Client {
     /// # Errors
     /// `ErrorNotPermitted` for others than root.
     pub async fn mirrors(&self, cred: &Cred, dir: InodeNo) -> FsResult<v1::MirrorReport> {
-        let data = self
-            .query_tree_data(cred, dir, v1::TreeQuery { mirrors: true, ..v1::TreeQuery::default() })
-            .await?;
+        self.mirror_report(cred, dir, v1::TreeQuery::default()).await
+    }
+
+    /// A stored list of a mirror's settings, or the page after a cursor of those in force.
+    ///
+    /// # Errors
+    /// `ErrorStale` if the list is gone; `ErrorNotPermitted` for others than root.
+    pub async fn mirror_settings(
+        &self,
+        cred: &Cred,
+        dir: InodeNo,
+        stored: Option<u64>,
+        cursor: Bytes,
+    ) -> FsResult<v1::MirrorReport> {
+        let mirror_settings = Some(v1::MirrorSettingsQuery { stored });
+        self.mirror_report(cred, dir, v1::TreeQuery { mirror_settings, cursor, ..v1::TreeQuery::default() })
+            .await
+    }
+
+    /// Gives a directory of a claimed target a quota or a schedule.
+    ///
+    /// # Errors
+    /// The masters' refusal, and the session's.
+    pub async fn apply_setting(&self, cred: &Cred, dir: InodeNo, setting: &v1::TreeSetting) -> FsResult<()> {
+        let change = v1::mutation::Op::Tree(setting.applied_to(dir));
+        let (_in_flight, answer) = self.inner.change(cred, change, Touched::default()).await;
+        answer.map(drop)
+    }
+
+    /// Whether the cluster's feature level lets a mirror into it carry quotas and schedules.
+    #[must_use]
+    pub fn stores_mirror_settings(&self) -> bool {
+        self.feature_level() >= dfs_proto::mirror::SETTINGS.level
+    }
+
+    async fn mirror_report(
+        &self,
+        cred: &Cred,
+        dir: InodeNo,
+        query: v1::TreeQuery,
+    ) -> FsResult<v1::MirrorReport> {
+        let data = self.query_tree_data(cred, dir, v1::TreeQuery { mirrors: true, ..query }).await?;
         v1::MirrorReport::decode(data)
             .map_err(|error| FsError::new(ErrorCode::ErrorCorrupt, error.to_string()))
     }

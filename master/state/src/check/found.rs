@@ -457,6 +457,7 @@ impl Found {
                     return Err(corrupt(key, "an identity under another key"));
                 }
             }
+            Some(tag::MIRROR) if mirrors::settings::is_list(key) => mirrors::settings::check_row(key, value)?,
             Some(tag::MIRROR) => {
                 let dir = number(key, 1)?;
                 let state = decode::<v1::MirrorRow>(key, value)?.state();

@@ -22,7 +22,7 @@ pub fn change(s: &mut ApplyContext<'_>, by: &Caller<'_>, change: &v1::TreeChange
 
     let inode = s.tx.inode(InodeNo(change.ino))?;
     if let Some(mirror) = &change.mirror {
-        return mirrors::change(s, by, inode, mirror, change.op.as_ref());
+        return mirrors::change(s, by, inode, mirror, change);
     }
 
     match &change.op {

@@ -8,7 +8,7 @@ use crate::rows::{OpResult, answered, refused};
 use crate::usage::Directories;
 use dfs_proto::mirror::{SESSION_NAME, SNAPSHOT_PREFIX};
 use dfs_proto::v1::mutation::Op;
-use dfs_proto::v1::{self, ClusterRow, ErrorCode, MirrorFence, tree_change};
+use dfs_proto::v1::{self, ClusterRow, ErrorCode, MirrorFence, mirror_change, tree_change};
 use dfs_proto::{FsError, FsResult, InodeNo, SessionId};
 use std::io;
 
@@ -151,7 +151,9 @@ fn check_tree_change(s: &mut ApplyContext<'_>, session: SessionId, change: &v1::
     // The leader tries a change as session 0 before it raises a barrier for it.
     let is_stranger = fence.session != session.get() && session.get() != 0;
 
+    let mirror_op = change.mirror.as_ref().and_then(|mirror| mirror.op.as_ref());
     let is_refused = match &change.op {
+        _ if matches!(mirror_op, Some(mirror_change::Op::Apply(_))) => is_stranger,
         // The mirror could not remove a directory that has a snapshot.
         Some(tree_change::Op::CreateSnapshot(op)) => {
             is_below || (is_stranger && op.name.starts_with(SNAPSHOT_PREFIX.as_bytes()))

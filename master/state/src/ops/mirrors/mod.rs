@@ -8,17 +8,19 @@
 pub mod fence;
 pub(crate) mod holds;
 pub mod report;
+pub(crate) mod settings;
 
 use crate::context::{ApplyContext, Caller};
 use crate::keys::{self, tag};
 use crate::kv::Tx;
 use crate::rows::{Inode, OpResult, refused};
 use crate::usage::policy;
-use dfs_proto::InodeNo;
 use dfs_proto::v1::mirror_row::State;
 use dfs_proto::v1::{
-    ErrorCode, MirrorChange, MirrorClaim, MirrorFence, MirrorRow, TreeReport, mirror_change, tree_change,
+    ErrorCode, MirrorChange, MirrorClaim, MirrorFence, MirrorRow, TreeChange, TreeReport, mirror_change,
+    tree_change,
 };
+use dfs_proto::{FeatureLevel, InodeNo};
 use prost::Message;
 use std::io;
 
@@ -45,14 +47,14 @@ pub(crate) fn change(
     by: &Caller<'_>,
     dir: Inode,
     change: &MirrorChange,
-    op: Option<&tree_change::Op>,
+    outer: &TreeChange,
 ) -> OpResult<TreeReport> {
     if !by.cred.is_root() {
         return refused(ErrorCode::ErrorNotPermitted, "a mirror needs an identity that may act as root");
     }
     policy::require_owner(by, &dir)?;
 
-    match (&change.op, op) {
+    match (&change.op, &outer.op) {
         (Some(mirror_change::Op::Claim(op)), None) => claim(s, by, &dir, op, &change.identity)?,
         (Some(mirror_change::Op::Save(row)), None) => save(s, by, dir.ino(), row)?,
         (Some(mirror_change::Op::Hold(hold)), Some(tree_change::Op::CreateSnapshot(op))) => {
@@ -61,6 +63,8 @@ pub(crate) fn change(
         (Some(mirror_change::Op::Hold(_)), Some(tree_change::Op::DeleteSnapshot(name))) => {
             holds::release(s, by, dir, name, &change.identity)?;
         }
+        (Some(mirror_change::Op::Store(list)), None) => settings::store(s, by, dir.ino(), list)?,
+        (Some(mirror_change::Op::Apply(op)), _) => settings::apply(s, by, &dir, outer, *op)?,
         _ => return refused(ErrorCode::ErrorNotSupported, "a change this master does not know"),
     }
     Ok(TreeReport::default())
@@ -103,10 +107,12 @@ fn claim(
     s.tree().uses_mirrors = true;
     s.tree().mirror_fences.push(fence);
     s.tx.delete(key(dir.ino(), State::Promoted));
+    let identity = identity.to_owned();
     put(
         s,
+        by,
         dir.ino(),
-        &MirrorRow { identity: identity.to_owned(), state: State::Mirroring.into(), ..first.clone() },
+        MirrorRow { identity, state: State::Mirroring.into(), confined_to: 0, ..first.clone() },
     )
 }
 
@@ -116,22 +122,29 @@ fn save(s: &mut ApplyContext<'_>, by: &Caller<'_>, dir: InodeNo, new: &MirrorRow
         return fence::lost_claim();
     }
 
-    let identity = row(&s.tx, dir)?.unwrap_or_default().identity;
+    let MirrorRow { identity, confined_to, .. } = row(&s.tx, dir)?.unwrap_or_default();
     if new.state() == State::Promoted {
         s.tree().mirror_fences.retain(|other| *other != fence);
         s.tx.delete(key(dir, State::Mirroring));
     }
-    put(s, dir, &MirrorRow { identity, ..new.clone() })
+    put(s, by, dir, MirrorRow { identity, confined_to, ..new.clone() })
 }
 
-fn put(s: &mut ApplyContext<'_>, dir: InodeNo, row: &MirrorRow) -> OpResult<()> {
+fn put(s: &mut ApplyContext<'_>, by: &Caller<'_>, dir: InodeNo, mut row: MirrorRow) -> OpResult<()> {
     let progress = row.progress.as_ref().filter(|_| row.state() != State::Promoted);
     let cursor_bytes = progress.map_or(0, |progress| progress.cursor.len());
     if row.encoded_len() > ROW_BYTES_MAX + cursor_bytes.min(CURSOR_BYTES_MAX) {
         return refused(ErrorCode::ErrorTooBig, "the mirror's state is too large");
     }
 
-    s.tx.put_row(key(dir, row.state()), row);
+    if s.level() >= FeatureLevel::V8 {
+        if by.root != InodeNo::ROOT {
+            row.confined_to = by.root.get();
+        }
+        settings::delete_unused(&mut s.tx, dir, &row)?;
+    }
+
+    s.tx.put_row(key(dir, row.state()), &row);
     Ok(())
 }
 
@@ -147,6 +160,7 @@ pub(crate) fn before_removal(s: &mut ApplyContext<'_>, inode: &Inode) -> OpResul
     let promoted = key(inode.ino(), State::Promoted);
     if s.tx.get(&promoted)?.is_some() {
         s.tx.delete(promoted);
+        settings::delete_unused(&mut s.tx, inode.ino(), &MirrorRow::default())?;
     }
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! Lists the targets of mirrors, and the snapshots that mirrors keep at their source.
 
-use super::{fence, holds, key};
+use super::{fence, holds, key, settings};
 use crate::kv::{Kv, Tx, at_one_moment};
 use crate::rows::{OpResult, number, refused};
 use crate::usage::Directories;
@@ -9,17 +9,25 @@ use bytes::Bytes;
 use dfs_proto::limits::PATH_MAX;
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::mirror_row::State;
-use dfs_proto::v1::{ClusterRow, Cred, ErrorCode, HeldSnapshot, MirrorReport, MirrorTarget};
+use dfs_proto::v1::{ClusterRow, Cred, ErrorCode, HeldSnapshot, MirrorReport, MirrorTarget, TreeQuery};
 use dfs_proto::{FeatureLevel, InodeNo};
 use prost::Message;
 use std::io;
 
-pub(crate) fn answer(tx: &Tx<'_>, cluster: &ClusterRow, cred: &Cred, dir: InodeNo) -> OpResult<Body> {
+pub(crate) fn answer(tx: &Tx<'_>, cluster: &ClusterRow, cred: &Cred, query: &TreeQuery) -> OpResult<Body> {
     feature_level::require(FeatureLevel::of(cluster.format), FeatureLevel::V7, dfs_proto::mirror::FEATURE)?;
     if !cred.is_root() {
         return refused(ErrorCode::ErrorNotPermitted, "a mirror needs an identity that may act as root");
     }
-    Ok(Body::Data(below(tx, cluster, dir)?.encode_to_vec().into()))
+
+    let dir = InodeNo(query.ino);
+    let mut report = MirrorReport { dir: query.ino, ..MirrorReport::default() };
+    match query.mirror_settings.map(|wanted| wanted.stored) {
+        None => report = below(tx, cluster, dir)?,
+        Some(None) => report.in_force = Some(settings::in_force(tx, dir, &query.cursor)?),
+        Some(Some(id)) => report.stored = Some(settings::stored(tx, dir, id)?),
+    }
+    Ok(Body::Data(report.encode_to_vec().into()))
 }
 
 /// # Errors

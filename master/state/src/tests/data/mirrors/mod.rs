@@ -4,6 +4,7 @@ mod changes;
 mod fence;
 mod holds;
 mod replay;
+mod settings;
 
 use super::*;
 use bytes::Bytes;
