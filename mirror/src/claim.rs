@@ -5,6 +5,7 @@ use crate::error::{Error, Refusal, Result};
 use crate::fetch::data_ranges;
 use crate::plan::names::{Name, Role, closest_snapshot};
 use crate::site::{ROOT, Site};
+use crate::stranded;
 use bytes::Bytes;
 use dfs_env::Env;
 use dfs_proto::InodeNo;
@@ -81,6 +82,9 @@ impl Claim {
         applier.finish(&wanted).await?;
 
         target.delete_snapshot(&scratch).await?;
+        if let Some(kept) = stranded::awaiting_rollback(&target.survey().await?, self.row.id) {
+            target.take_snapshot(&kept.with(Role::Common)).await?;
+        }
         if !has_changed {
             return Ok(pass);
         }

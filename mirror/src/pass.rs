@@ -48,6 +48,8 @@ pub struct PassReport {
     /// What has crossed the link in this attempt.
     pub received_bytes: u64,
     pub missing: Vec<MissingFile>,
+    /// It carries the source's quotas and schedules.
+    pub has_settings: bool,
 }
 
 struct Pass<'p> {
@@ -93,6 +95,7 @@ pub(crate) async fn run(source: &Site, claim: &mut Claim, link: &Link, received:
         failed: missing.files.keys().copied().collect::<BTreeSet<_>>().into(),
     };
 
+    let scheduled_since_ms = claim.row.settings.and_then(|settings| settings.scheduled_since_ms);
     let mut pass = Pass {
         claim,
         fetcher: &fetcher,
@@ -105,6 +108,7 @@ pub(crate) async fn run(source: &Site, claim: &mut Claim, link: &Link, received:
         saved_at: Instant::now(),
     };
     pass.applier.too_deep.set(too_deep);
+    pass.applier.scheduled_since_ms = scheduled_since_ms;
     if base.is_none() && snapshots.contains_key(&scratch) {
         pass.applier.reuse_inodes_of(&scratch).await?;
     }
@@ -270,6 +274,7 @@ impl<'p> Pass<'p> {
             target.take_snapshot(&snapshot).await?;
         }
 
+        let has_settings = own.settings.is_some();
         let row = &mut self.claim.row;
         row.progress = None;
         row.error.clear();
@@ -287,6 +292,7 @@ impl<'p> Pass<'p> {
             changes: self.changes,
             data_bytes: self.progress.data_bytes,
             missing,
+            has_settings,
             ..PassReport::default()
         })
     }

@@ -3,6 +3,7 @@
 use crate::claim::Claim;
 use crate::error::{Refusal, Result};
 use crate::plan::names::{Name, Role};
+use crate::settings::Applied;
 use crate::site::Site;
 use dfs_env::Env;
 use dfs_proto::v1::mirror_row::State;
@@ -18,6 +19,17 @@ pub enum Choice {
     LastEvenIfPartial,
     /// The tree as the mirror has left it.
     AsIs,
+}
+
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Promoted {
+    /// The pass that the tree now equals.
+    pub pass: Option<MirrorPass>,
+    /// None: the mirror has not carried quotas and schedules.
+    pub settings: Option<Applied>,
+    /// This mirror has kept earlier files of the target, which may be stranded.
+    pub has_kept_files: bool,
 }
 
 /// Until then, its last pass is that of the mirror that it reverses.
@@ -36,8 +48,8 @@ fn choose(row: &MirrorRow, choice: Choice) -> Result<Option<MirrorPass>, Refusal
     }
 }
 
-/// Returns the pass that the tree now equals. A mirror that still runs loses its claim.
-pub async fn promote(env: &Env, target: Site, choice: Choice) -> Result<Option<MirrorPass>> {
+/// A mirror that still runs loses its claim.
+pub async fn promote(env: &Env, target: Site, choice: Choice) -> Result<Promoted> {
     let row = target.row().await?.ok_or(Refusal::NoMirror)?;
     if row.state() == State::Promoted {
         return Err(Refusal::Promoted.into());
@@ -48,8 +60,10 @@ pub async fn promote(env: &Env, target: Site, choice: Choice) -> Result<Option<M
     let mut claim = Claim::take(target, MirrorClaim { first: None, displaces: true }).await?;
     let mut chosen = choose(&claim.row, choice)?;
     claim.keep_own_files().await?;
+    claim.record_own_settings().await?;
     claim.row = MirrorRow { state: State::Promoting.into(), base: None, progress: None, ..claim.row };
     claim.save().await?;
+    claim.lift_settings().await?;
 
     if let Some(pass) = &mut chosen {
         *pass = claim.roll_back(env, pass.clone()).await?;
@@ -59,10 +73,10 @@ pub async fn promote(env: &Env, target: Site, choice: Choice) -> Result<Option<M
         }
     }
 
-    for name in claim.target.snapshots().await?.keys() {
-        if Name::parse(name).is_some_and(|name| name.role == Role::Scratch) {
-            claim.target.delete_snapshot(name).await?;
-        }
+    let names: Vec<_> = claim.target.snapshots().await?.keys().filter_map(|name| Name::parse(name)).collect();
+    let has_kept_files = names.iter().any(|name| name.role == Role::Kept && name.id == claim.row.id);
+    for name in names.iter().filter(|name| name.role == Role::Scratch) {
+        claim.target.delete_snapshot(&name.to_string()).await?;
     }
 
     // Without its source's files, it must not overwrite them by mirroring back.
@@ -71,6 +85,7 @@ pub async fn promote(env: &Env, target: Site, choice: Choice) -> Result<Option<M
         claim.row.generation = claim.row.generation.saturating_sub(1);
     }
 
+    let settings = claim.apply_settings(chosen.as_ref()).await?;
     claim.row = MirrorRow { state: State::Promoted.into(), error: String::new(), ..claim.row };
-    claim.save().await.map(|()| chosen)
+    claim.save().await.map(|()| Promoted { pass: chosen, settings, has_kept_files })
 }

@@ -90,11 +90,14 @@ impl<'m> Mirror<'m> {
         target.client.use_small_caches();
 
         let found = source.survey().await.map_err(Error::Source)?;
-        let mut first =
-            admission::admit(&found, &target.survey().await?, options.resyncs, env.random() as u32)?;
+        let present = target.survey().await?;
+        let mut first = admission::admit(&found, &present, options.resyncs, env.random() as u32)?;
         if let Some(first) = &mut first {
             first.began_ms = target.now_ms();
             options.apply_to(first);
+            if target.client.stores_mirror_settings() {
+                first.settings = admission::first_settings(first, &present);
+            }
         }
 
         let continues = first.is_none();
@@ -104,7 +107,11 @@ impl<'m> Mirror<'m> {
         }
         admission::check_pair(&claim.row, &found)?;
         options.apply_to(&mut claim.row);
+        // The removal of every file is a stranded write too.
+        claim.row.has_own_files |= !continues && claim.row.base.is_some();
 
+        // First, because a full history allowance would refuse the snapshot.
+        claim.suspend_settings(&source, &found).await?;
         let mut kept = claim.keep_own_files().await?;
         // A full comparison that was interrupted goes on.
         let is_resyncing = claim.row.last.as_ref().is_none_or(|last| last.source_snapshot.is_empty());
@@ -188,6 +195,7 @@ impl<'m> Mirror<'m> {
         let (taken, usage) = futures::try_join!(self.source.snapshot(&source_snapshot), self.source.usage())
             .map_err(Error::Source)?;
         let (source_bytes, source_inodes) = usage.unwrap_or_default();
+        let settings = claim.carry_settings(&self.source, found, taken.root.ino).await?;
 
         let pass = MirrorPass {
             source_snapshot,
@@ -195,6 +203,7 @@ impl<'m> Mirror<'m> {
             source_created_ms: taken.created_ms,
             began_ms,
             nonce: self.env.random(),
+            settings,
             ..MirrorPass::default()
         };
         let stage = if claim.row.base.is_some() { Stage::Changes } else { Stage::Clearing };

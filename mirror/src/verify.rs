@@ -4,14 +4,15 @@
 use crate::error::{Error, Refusal, Result};
 use crate::fetch::{self, ReadError};
 use crate::link::{Link, PIECE};
-use crate::plan::admission;
 use crate::plan::names::{Name, Role};
-use crate::site::{ROOT, Site, for_each_xattr, unless};
+use crate::plan::{admission, settings};
+use crate::site::{ROOT, Site, Survey, for_each_xattr, unless};
 use bytes::Bytes;
 use dfs_client::{OpenFile, SeekKind};
 use dfs_proto::object_lock::FLAG_PINNED;
 use dfs_proto::v1::{
-    Attr, ChangePage, ChangedContents, ChangesQuery, ErrorCode, Kind, MirrorPass, SnapshotChange,
+    Attr, ChangePage, ChangedContents, ChangesQuery, ErrorCode, Kind, MirrorPass, MirrorRow, SnapshotChange,
+    TreeSetting,
 };
 use dfs_proto::{FsResult, InodeNo};
 use futures::future::try_join_all;
@@ -40,6 +41,10 @@ pub struct Verified {
     /// The first paths that differ, each with what differs.
     pub differences: BTreeMap<Bytes, &'static str>,
     pub has_more_differences: bool,
+    /// How many quotas and schedules the pass carries. None: it could not carry them.
+    pub settings: Option<usize>,
+    /// Those that the source has otherwise by now, since no snapshot keeps them. One without limits was removed.
+    pub changed_settings: Vec<TreeSetting>,
 }
 
 /// None: `stop` has ended it.
@@ -59,14 +64,23 @@ pub async fn verify(
         let found = source.survey().await.map_err(Error::Source)?;
         let row = target.row().await?.ok_or(Refusal::NoMirror)?;
         admission::check_pair(&row, &found)?;
-        let pass = row.last.ok_or(Refusal::NoPass)?;
+        let pass = row.last.clone().ok_or(Refusal::NoPass)?;
         let mark = Name::parse(&pass.snapshot).ok_or(Refusal::NoPass)?.with(Role::Verify);
 
         unless(ErrorCode::ErrorExists, source.hold(&mark, MARK_S).await).map_err(Error::Source)?;
+        let compare_all = async {
+            // First, because the list does not outlast the next pass.
+            let (settings, changed_settings) = compare_settings(source, &found, target, &row).await?;
+            Ok::<_, Error>(Verified {
+                settings,
+                changed_settings,
+                ..compare(source, target, link, &pass).await?
+            })
+        };
         let result = tokio::select! {
             biased;
             () = &mut stop => Ok(None),
-            result = compare(source, target, link, &pass) => result.map(Some),
+            result = compare_all => result.map(Some),
         };
         source.release(&mark).await.map_err(Error::Source)?;
 
@@ -79,6 +93,21 @@ pub async fn verify(
         }
         retries.next().ok_or(Refusal::NoCommonSnapshot(pass.snapshot))?;
     }
+}
+
+/// Returns the number of settings in the last pass, and the source's changes of them.
+async fn compare_settings(
+    source: &Site,
+    found: &Survey,
+    target: &Site,
+    row: &MirrorRow,
+) -> Result<(Option<usize>, Vec<TreeSetting>)> {
+    let id = row.last.as_ref().and_then(|pass| pass.settings);
+    let carried = target.stored_settings(id).await?;
+    let present = source.settings_for(row, found).await.map_err(Error::Source)?;
+
+    let changed = present.map(|present| settings::changes(&carried, &present)).unwrap_or_default();
+    Ok((id.map(|_| carried.len()), changed))
 }
 
 async fn compare(source: &Site, target: &Site, link: &Link, pass: &MirrorPass) -> Result<Verified> {

@@ -80,6 +80,7 @@ const COMMANDS: &[(&str, Describe)] = &[
     ("mirror promote", one::<MirrorPromoted>),
     ("mirror run", lines::<MirrorPass>),
     ("mirror status", one::<MirrorStatus>),
+    ("mirror stranded", one::<MirrorStranded>),
     ("mirror verify", one::<MirrorVerified>),
     ("mkdir", one::<Created>),
     ("mv", one::<Moved>),

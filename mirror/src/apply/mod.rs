@@ -92,7 +92,7 @@ fn is_dir(change: &SnapshotChange) -> bool {
 }
 
 /// The names of a path. The source is another cluster, which must not lead the mirror out of its target.
-fn names_of(path: &[u8]) -> FsResult<Vec<&[u8]>> {
+pub fn names_of(path: &[u8]) -> FsResult<Vec<&[u8]>> {
     let names: Vec<_> = path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()).collect();
     if names.iter().any(|name| matches!(*name, b"." | b"..")) {
         return Err(FsError::new(ErrorCode::ErrorInvalid, "the source has listed a path with dots"));
@@ -150,6 +150,8 @@ pub struct Applier<'a> {
     /// The first level at which the target has refused a directory. A confined identity cannot see how deep
     /// the target lies, so this is learnt from a refusal.
     pub too_deep: Cell<Option<u64>>,
+    /// Carried schedules have taken snapshots in the target since then. Those end with their directory.
+    pub scheduled_since_ms: Option<u64>,
 }
 
 impl<'a> Applier<'a> {
@@ -168,6 +170,7 @@ impl<'a> Applier<'a> {
             staging: OnceCell::new(),
             turns: DirectoryTurns::default(),
             too_deep: Cell::new(None),
+            scheduled_since_ms: None,
         })
     }
 
@@ -316,11 +319,18 @@ impl<'a> Applier<'a> {
             }
         }
 
-        if is_dir(change) {
-            client.rmdir(&ROOT, dir, name).await
-        } else {
-            self.turns.run(dir, client.unlink(&ROOT, dir, name)).await
+        if !is_dir(change) {
+            return self.turns.run(dir, client.unlink(&ROOT, dir, name)).await;
         }
+
+        let removed = client.rmdir(&ROOT, dir, name).await;
+        if removed.as_ref().is_err_and(|error| error.code == ErrorCode::ErrorNotEmpty)
+            && let Some((ino, since_ms)) = present.zip(self.scheduled_since_ms)
+            && Site::new(client.clone(), ino).delete_scheduled_snapshots(since_ms).await?
+        {
+            return client.rmdir(&ROOT, dir, name).await;
+        }
+        removed
     }
 
     /// Gives an inode of the base a new name.

@@ -4,7 +4,8 @@ use super::names::{Name, closest_snapshot};
 use crate::error::{Refusal, shown};
 use crate::site::Survey;
 use dfs_proto::v1::mirror_row::State;
-use dfs_proto::v1::{MirrorPass, MirrorRow};
+use dfs_proto::v1::mirror_settings::Stage;
+use dfs_proto::v1::{MirrorPass, MirrorRow, MirrorSettings};
 
 fn mirrors(row: &MirrorRow, source: &Survey) -> bool {
     row.source_cluster == source.cluster && row.source_dir == source.dir
@@ -68,6 +69,25 @@ pub fn admit(source: &Survey, target: &Survey, resyncs: bool, id: u32) -> Result
     first.last.clone_from(&first.base);
     accept_any_source(&mut first);
     Ok(Some(first))
+}
+
+/// What a new mirror knows of its target's settings. None: they are all the site's own.
+pub fn first_settings(first: &MirrorRow, target: &Survey) -> Option<MirrorSettings> {
+    let earlier = target.row.as_ref().and_then(|row| row.settings);
+    let is_resumed = earlier.is_some() && target.row.as_ref().is_some_and(|row| row.id == first.id);
+    if first.reverses.is_none() && !is_resumed {
+        return None;
+    }
+
+    let earlier = earlier.unwrap_or_default();
+    let promoted_pass = target.row.as_ref().and_then(|row| row.last.as_ref());
+    let applied_after_ms = earlier.unapplied.and(promoted_pass).map(|pass| pass.began_ms);
+    Some(MirrorSettings {
+        stage: Stage::Unsorted.into(),
+        own: earlier.own,
+        scheduled_since_ms: earlier.scheduled_since_ms.or(applied_after_ms),
+        ..MirrorSettings::default()
+    })
 }
 
 /// A pass of the opposite mirror as a base, if both of its snapshots still exist.

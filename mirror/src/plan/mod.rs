@@ -5,3 +5,4 @@ pub mod depth;
 pub mod names;
 pub mod retention;
 pub mod reuse;
+pub mod settings;

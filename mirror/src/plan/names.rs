@@ -11,6 +11,8 @@ pub enum Role {
     Partial,
     /// The files that the target had of its own. Only a person deletes it.
     Kept,
+    /// The last state that both sites had before the kept snapshot of this number. It lasts as long as that.
+    Common,
     /// The tree before a rollback or a full comparison.
     Scratch,
     /// The tree after a rollback.
@@ -20,14 +22,15 @@ pub enum Role {
 }
 
 impl Role {
-    const ALL: [Self; 6] =
-        [Self::Complete, Self::Partial, Self::Kept, Self::Scratch, Self::Twin, Self::Verify];
+    const ALL: [Self; 7] =
+        [Self::Complete, Self::Partial, Self::Kept, Self::Common, Self::Scratch, Self::Twin, Self::Verify];
 
     const fn suffix(self) -> &'static str {
         match self {
             Self::Complete => "",
             Self::Partial => "-partial",
             Self::Kept => "-kept",
+            Self::Common => "-common",
             Self::Scratch => "-scratch",
             Self::Twin => "-twin",
             Self::Verify => "-verify",

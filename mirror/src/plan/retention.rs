@@ -36,6 +36,7 @@ pub fn at_target(row: &MirrorRow, target: &Survey, source: &Survey, source_now_m
             }
             Role::Complete | Role::Partial => passes.push((snapshot.root.ino, snapshot.created_ms, name)),
             Role::Scratch | Role::Twin if row.progress.is_none() => unused.push(name),
+            Role::Common if !target.snapshots.contains_key(&name.with(Role::Kept)) => unused.push(name),
             _ => {}
         }
     }

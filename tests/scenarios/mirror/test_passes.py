@@ -254,6 +254,11 @@ def test_the_json_output_is_that_of_the_reference(pair):
         catalog.check("mirror status", shape_of([site.json("mirror", "status", pair.path)]))
     catalog.check("mirror promote", shape_of([pair.promote()]))
 
+    (pair.original / "stranded").touch()
+    pair.source.dfs("quota", "set", pair.path, "--files", 100)
+    pair.reversed().passes()
+    catalog.check("mirror stranded", shape_of([pair.source.json("mirror", "stranded", pair.path)]))
+
 
 @pytest.mark.parametrize("side", ["source", "target"])
 def test_a_running_mirror_ends_when_a_directory_leaves_its_path(pair, side):

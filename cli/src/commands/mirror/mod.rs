@@ -2,8 +2,10 @@
 
 mod promote;
 mod run;
+mod settings;
 mod sites;
 mod status;
+mod stranded;
 mod verify;
 
 use crate::Result;
@@ -18,12 +20,17 @@ pub enum Command {
     Verify(sites::Pair),
     /// Show the mirrors into this cluster, and the snapshots that mirrors keep in it
     Status {
-        /// Only those at and below this directory, and the files that its last pass lacks
+        /// Only those at and below this directory, with the settings and missing files of its last pass
         #[arg(value_name = "TARGET_DIR")]
         dir: Option<OsString>,
     },
-    /// End a mirror, and make its last pass writable
+    /// End a mirror, make its last pass writable, and apply its quotas and snapshot schedules
     Promote(promote::Args),
+    /// After a failback, list the writes that this cluster never mirrored, and where each can be read
+    Stranded {
+        #[arg(value_name = "TARGET_DIR")]
+        dir: OsString,
+    },
 }
 
 pub async fn run(context: &Context, command: Command) -> Result {
@@ -34,6 +41,9 @@ pub async fn run(context: &Context, command: Command) -> Result {
         }
         Command::Status { dir } => {
             sites::with_target(context, async |remote| status::run(context, remote, dir).await).await
+        }
+        Command::Stranded { dir } => {
+            sites::with_target(context, async |remote| stranded::run(context, remote, &dir).await).await
         }
         Command::Promote(args) => {
             sites::with_target(context, async |remote| promote::run(context, remote, &args).await).await

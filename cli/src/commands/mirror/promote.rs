@@ -1,12 +1,12 @@
 //! `dfs mirror promote`: makes a target writable.
 
-use super::sites;
+use super::{settings, sites};
 use crate::context::Context;
 use crate::error::{About, CliError, print_error};
 use crate::file_access::Remote;
 use crate::{Result, format, json};
 use dfs_client::v1::{MirrorPass, MirrorRow};
-use dfs_mirror::{Choice, Error, Refusal};
+use dfs_mirror::{Choice, Error, Promoted, Refusal};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
@@ -55,8 +55,8 @@ pub async fn run(context: &Context, remote: &Remote, args: &Args) -> Result {
     drop(spinner);
 
     let now_ms = remote.client.master().now().millis();
-    let pass = match promoted {
-        Ok(pass) => pass,
+    let Promoted { pass, settings: applied, has_kept_files, .. } = match promoted {
+        Ok(promoted) => promoted,
         Err(error) => {
             let cause = match error {
                 Error::Refused(Refusal::NeedsChoice) => {
@@ -80,11 +80,33 @@ pub async fn run(context: &Context, remote: &Remote, args: &Args) -> Result {
         ));
     }
 
+    for (setting, cause) in applied.iter().flat_map(|applied| &applied.unapplied) {
+        print_error(&format!("warning: not applied, because {cause}: {}", settings::describe(setting)));
+    }
+    if pass.is_some() && applied.is_none() {
+        print_error("warning: the pass has not carried quotas and snapshot schedules: set them here");
+    }
+
+    if has_kept_files {
+        print_error(&format!(
+            "`dfs mirror stranded {shown}` lists the earlier writes here that it does not have"
+        ));
+    }
+
     if context.output.json {
-        return context.output.value(&json::MirrorPromoted::new(args.dir.as_bytes(), pass.as_ref(), now_ms));
+        let promoted =
+            json::MirrorPromoted::new(args.dir.as_bytes(), pass.as_ref(), applied.as_ref(), now_ms);
+        return context.output.value(&promoted);
     }
     let state = pass.map_or("as the mirror left it".to_owned(), |pass| {
         format!("and equals {}, the source of {} ago", pass.snapshot, age(&pass, now_ms))
     });
-    context.output.text(&format!("{shown} is writable {state}\n"))
+    context.output.text(&format!("{shown} is writable {state}\n"))?;
+
+    match applied.map_or(0, |applied| applied.count) {
+        0 => Ok(()),
+        count => {
+            context.output.text(&format!("{count} quota(s) and snapshot schedule(s) are in force now\n"))
+        }
+    }
 }

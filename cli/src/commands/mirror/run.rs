@@ -85,6 +85,8 @@ struct Runner<'r> {
     source: Option<Remote>,
     target: Option<Remote>,
     has_claimed: bool,
+    /// The last pass has not carried the quotas and schedules.
+    lacks_settings: bool,
     /// Since the last pass.
     last_error: Option<String>,
 }
@@ -92,8 +94,16 @@ struct Runner<'r> {
 pub async fn run(context: &Context, args: &Args) -> Result {
     let stop = Stop::catch().about("catching signals")?;
     let link = Link::new(args.pair.bwlimit);
-    let mut runner =
-        Runner { context, args, link, source: None, target: None, has_claimed: false, last_error: None };
+    let mut runner = Runner {
+        context,
+        args,
+        link,
+        source: None,
+        target: None,
+        has_claimed: false,
+        lacks_settings: false,
+        last_error: None,
+    };
     let result = stop.unless_interrupted(runner.run()).await;
     runner.disconnect().await;
 
@@ -207,7 +217,11 @@ impl Runner<'_> {
         let mut mirror = opened.map_err(|error| self.classify(&error))?;
         self.has_claimed = true;
         if let Some(kept) = mirror.kept_snapshot() {
-            print_error(&format!("the target's present files are kept in its snapshot {kept}"));
+            print_error(&format!(
+                "the target's present files are kept in its snapshot {kept}; `dfs mirror stranded {}` lists \
+                 those that the source never got",
+                format::name(pair.target.as_bytes())
+            ));
         }
 
         loop {
@@ -217,6 +231,14 @@ impl Runner<'_> {
             drop(spinner);
             self.last_error = None;
             self.print(&report, began.elapsed())?;
+
+            if !report.has_settings && !self.lacks_settings {
+                print_error(
+                    "warning: the pass has not carried quotas and snapshot schedules: a cluster needs an \
+                     upgrade, or there are too many",
+                );
+            }
+            self.lacks_settings = !report.has_settings;
 
             match self.args.every {
                 _ if report.is_resumed => {}

@@ -1,12 +1,13 @@
 //! `dfs mirror status`: the mirrors into this cluster, and the snapshots that mirrors keep in it.
 
+use super::settings;
 use crate::context::Context;
 use crate::error::{About, CliError};
 use crate::file_access::{Last, Remote, join};
 use crate::output::table;
 use crate::{Result, format, json};
 use dfs_client::InodeNo;
-use dfs_client::v1::{MirrorReport, MirrorRow};
+use dfs_client::v1::{ErrorCode, MirrorReport, MirrorRow};
 use dfs_mirror::{Refusal, Site};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
@@ -27,16 +28,23 @@ pub async fn run(context: &Context, remote: &Remote, dir: Option<OsString>) -> R
 
     let own = report.targets.iter().find(|target| target.dir == report.dir);
     let last = own.and_then(|target| target.row.as_ref()?.last.clone()).unwrap_or_default();
-    let missing = Site::new(remote.client.clone(), ino)
-        .missing_files(&last)
-        .await
-        .about("listing the missing files")?;
+    let site = Site::new(remote.client.clone(), ino);
+    let missing = site.missing_files(&last).await.about("listing the missing files")?;
+    let carried = match site.stored_settings(last.settings).await {
+        // A later pass has just replaced the list.
+        Err(error) if error.code == ErrorCode::ErrorStale => {
+            let last = site.row().await.about(format::name(top))?.and_then(|row| row.last);
+            site.stored_settings(last.and_then(|pass| pass.settings)).await
+        }
+        carried => carried,
+    };
+    let carried = carried.about("listing the quotas and schedules")?;
 
-    let status = json::MirrorStatus::new(&report, &missing, remote.client.master().now().millis());
+    let status = json::MirrorStatus::new(&report, &missing, &carried, remote.client.master().now().millis());
     if context.output.json {
         return context.output.value(&status);
     }
-    context.output.text(&text(&report, &status))
+    context.output.text(&(text(&report, &status) + &settings::section("carried settings", &carried)))
 }
 
 fn text(report: &MirrorReport, status: &json::MirrorStatus) -> String {

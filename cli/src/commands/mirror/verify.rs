@@ -1,5 +1,6 @@
 //! `dfs mirror verify`: compares the last pass with its source.
 
+use super::settings;
 use super::sites::{self, Pair};
 use crate::context::Context;
 use crate::error::{About, CliError};
@@ -40,6 +41,11 @@ pub async fn run(context: &Context, remote: &Remote, pair: &Pair) -> Result {
             "the snapshot {} {verdict} ({} inodes, {size} bytes)\n",
             found.snapshot, found.inodes
         ))?;
+
+        if let Some(count @ 1..) = found.settings {
+            context.output.text(&format!("it carries {count} quota(s) and snapshot schedule(s)\n"))?;
+        }
+        context.output.text(&settings::section("not yet carried", &found.changed_settings))?;
     }
 
     if found.differences.is_empty() { Ok(()) } else { Err(CliError::Reported) }
