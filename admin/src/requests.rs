@@ -187,6 +187,7 @@ fn alert_purpose(request: &v1::ClearAlertRequest) -> &'static str {
 request!(CreateIdentityRequest => v1::Certificates, identities.create);
 request!(ListIdentitiesRequest => v1::ListIdentitiesReply, identities.list);
 request!(RevokeIdentityRequest => v1::RevokeIdentityReply, identities.revoke);
+request!(ChangeIdentityRequest => v1::IdentityRow, identities.change);
 request!(LockGrantRequest => v1::LockGrantReply, identities.grant_locks);
 request!(AccessKeyRequest => v1::AccessKey, identities.get_access_key);
 request!(PersonalRequest => v1::PersonalReply, identities.issue_personal);

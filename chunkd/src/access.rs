@@ -7,7 +7,7 @@ use dfs_proto::access::Authentication;
 use dfs_proto::access::scoped_token::{self, Grant, WHOLE};
 use dfs_proto::token::{ClusterKey, Rights, TokenError};
 use dfs_proto::v1::Locator;
-use dfs_proto::v1::{ErrorCode, Role, TokenPolicy};
+use dfs_proto::v1::{ErrorCode, Role, TokenCutoff, TokenPolicy};
 use dfs_proto::{ChunkId, FsError, FsResult};
 use dfs_transport::rpc::IdentifiedPeer;
 use dfs_transport::tls::WithTls;
@@ -29,6 +29,15 @@ pub enum Caller {
 struct Policy {
     token_keys: Vec<ClusterKey>,
     barred: Vec<u64>,
+    cutoffs: Vec<TokenCutoff>,
+}
+
+impl Policy {
+    /// Whether a token was issued before its identity lost a root or a group.
+    fn has_cut_off(&self, grant: &Grant) -> bool {
+        let found = self.cutoffs.binary_search_by_key(&grant.identity, |cutoff| cutoff.identity);
+        found.is_ok_and(|at| grant.expiry_ms <= self.cutoffs[at].expiry_ms)
+    }
 }
 
 /// What a daemon knows to decide on access.
@@ -91,9 +100,9 @@ impl Access {
 
     /// Takes the policy from a frame of the leader, if it has one.
     pub fn update(&self, policy: Option<TokenPolicy>) {
-        let Some(TokenPolicy { keys, barred }) = policy else { return };
+        let Some(TokenPolicy { keys, barred, cutoffs }) = policy else { return };
         let token_keys = keys.iter().filter_map(|key| ClusterKey::new(key).ok()).collect();
-        *self.policy.write() = Policy { token_keys, barred };
+        *self.policy.write() = Policy { token_keys, barred, cutoffs };
     }
 
     /// Authenticates the peer of a new stream.
@@ -147,12 +156,16 @@ impl Access {
             (_, Some(key)) if !scoped_token::is_scoped(token) => {
                 key.check(token, chunk, right, now_ms).map(|_| whole)
             }
-            _ => match Grant::verify(token, &self.policy().token_keys, chunk, right, now_ms)? {
-                grant if matches!(caller, Caller::Client(id) if id != grant.identity) => {
-                    Err(TokenError::Rights)
+            _ => {
+                let policy = self.policy();
+                match Grant::verify(token, &policy.token_keys, chunk, right, now_ms)? {
+                    grant if matches!(caller, Caller::Client(id) if id != grant.identity) => {
+                        Err(TokenError::Rights)
+                    }
+                    grant if policy.has_cut_off(&grant) => Err(TokenError::Expired),
+                    grant => Ok(grant),
                 }
-                grant => Ok(grant),
-            },
+            }
         }
     }
 }

@@ -393,9 +393,14 @@ impl system::Op {
     #[must_use]
     pub fn describe(&self) -> Execution {
         const RENEWALS: Feature = Feature { level: FeatureLevel::V8, name: "a stored renewal or sign-out" };
+        const CHANGES: Feature = Feature { level: FeatureLevel::V8, name: "a change of an identity" };
 
         let feature = |level, name| Some(Feature { level, name });
         let (cost, feature) = match self {
+            Self::ChangeAccess(op) if op.records_changes() => (Cost::Bounded, Some(CHANGES)),
+            Self::ChangeSharing(op) if op.access.iter().any(crate::v1::ChangeAccess::records_changes) => {
+                (Cost::Bounded, Some(CHANGES))
+            }
             Self::ChangeAccess(op) if op.has_limits() => {
                 (Cost::Bounded, feature(FeatureLevel::V8, "a rate limit"))
             }

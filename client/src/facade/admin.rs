@@ -148,7 +148,17 @@ impl Admin {
     ///
     /// Returns the text of its credential file, which has the only copy of its private key.
     pub async fn create_identity(&self, rule: v1::IdentityRow, lifetime_ms: u64) -> FsResult<String> {
-        let key = PrivateKey::generate()?;
+        self.create_identity_with_key(rule, lifetime_ms, PrivateKey::generate()?).await
+    }
+
+    /// The same with a key that the caller keeps. A repeat with that key returns the same identity.
+    #[doc(hidden)]
+    pub async fn create_identity_with_key(
+        &self,
+        rule: v1::IdentityRow,
+        lifetime_ms: u64,
+        key: PrivateKey,
+    ) -> FsResult<String> {
         let request = v1::CreateIdentityRequest {
             identity: Some(rule),
             public_key: key.public().to_vec().into(),
@@ -157,6 +167,12 @@ impl Admin {
 
         let issued = self.call(request).await?;
         Ok(Credential::new(issued, key)?.to_text())
+    }
+
+    /// Changes the root or the groups of an identity, and of its mount credentials. Their running clients
+    /// follow. It needs feature level 8.
+    pub async fn change_identity(&self, change: v1::ChangeIdentityRequest) -> FsResult<v1::IdentityRow> {
+        self.call(change).await
     }
 
     /// Ends an identity's sessions, and refuses its credential from now on. Revoking it again succeeds.

@@ -146,8 +146,10 @@ impl Delegation {
     /// As [`Admin::delegate`].
     pub async fn refresh(&self) -> FsResult<()> {
         let current = self.delegator.ask_delegation(self.identity.id, Bytes::new()).await?;
-        if current.identity.as_ref().is_some_and(|identity| identity.root != self.identity.root) {
-            let text = "the identity's directory was restored: delegate again";
+        let has_changed =
+            |now: &IdentityRow| now.root != self.identity.root || now.user != self.identity.user;
+        if current.identity.as_ref().is_some_and(has_changed) {
+            let text = "the identity has another root or other groups: delegate again";
             return Err(dfs_proto::FsError::new(dfs_proto::v1::ErrorCode::ErrorStale, text));
         }
         self.terms.send_replace(Terms::of(&current));

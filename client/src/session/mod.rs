@@ -151,8 +151,8 @@ impl Session {
 
     /// The credentials with which the master runs all requests, if this client has a user identity.
     #[must_use]
-    pub fn user(&self) -> Option<&Cred> {
-        self.shared.user.get()
+    pub fn user(&self) -> Option<Arc<Cred>> {
+        self.shared.user.read().clone()
     }
 
     /// This machine, with the session's network.

@@ -12,7 +12,7 @@ use dfs_env::Env;
 use dfs_proto::v1::{Compound, Cred, ErrorCode, Hello, Hold, MasterFrame, Timestamp, Welcome, hold, request};
 use dfs_proto::{FsError, FsResult, SessionId, history, limits};
 use dfs_transport::tls::known_masters::{KnownMasters, OtherCluster};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -67,8 +67,8 @@ pub struct Shared {
     pub finished: watch::Sender<bool>,
     /// The master maps root to the user `nobody`.
     pub root_squash: AtomicBool,
-    /// The credentials of a user identity.
-    pub user: OnceLock<Cred>,
+    /// The credentials of a user identity, as of the last welcome. A leaf lock.
+    pub user: RwLock<Option<Arc<Cred>>>,
     /// The number by which other sessions know this one's inode 1. 0: unknown.
     pub root: AtomicU64,
     pub prepares: AtomicBool,
@@ -112,7 +112,7 @@ impl Shared {
             suspended: watch::Sender::new(false),
             finished: watch::Sender::new(false),
             root_squash: AtomicBool::new(false),
-            user: OnceLock::new(),
+            user: RwLock::default(),
             root: AtomicU64::new(0),
             level: AtomicU32::new(0),
             // Until the first welcome, which follows a takeover.
@@ -411,9 +411,7 @@ impl Shared {
         }
 
         self.root.store(welcome.root, Ordering::Relaxed);
-        if let Some(user) = &welcome.user {
-            self.user.get_or_init(|| user.clone());
-        }
+        *self.user.write() = welcome.user.clone().map(Arc::new);
         self.root_squash.store(welcome.root_squash, Ordering::Relaxed);
         self.level.store(welcome.level, Ordering::Relaxed);
         self.encrypts.store(welcome.encrypts, Ordering::Relaxed);

@@ -91,7 +91,7 @@ impl Session {
             replicas: state.identity.replicas,
             chunk_size: state.identity.chunk_size,
             root_squash: self.squashes_root(),
-            user: self.user().cloned(),
+            user: self.user().map(Arc::unwrap_or_clone),
             prepares: self.may_prepare(),
             hash_key: self.hash_key().map(|key| Bytes::copy_from_slice(&key)).unwrap_or_default(),
             level: shared.level.load(Ordering::Relaxed),
@@ -134,9 +134,7 @@ impl Session {
         shared.session.send_replace(SessionId(saved.id));
         shared.newest_term.store(saved.newest_term, Ordering::Relaxed);
 
-        if let Some(user) = &saved.user {
-            shared.user.get_or_init(|| user.clone());
-        }
+        *shared.user.write() = saved.user.clone().map(Arc::new);
         shared.root_squash.store(saved.root_squash, Ordering::Relaxed);
         shared.level.store(saved.level, Ordering::Relaxed);
         shared.prepares.store(saved.prepares, Ordering::Relaxed);

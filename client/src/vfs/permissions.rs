@@ -58,7 +58,7 @@ impl ClientState {
     /// As [`Client::taken_for`].
     pub(super) fn effective<'c>(&'c self, cred: &'c Cred) -> Cow<'c, Cred> {
         match self.session.user() {
-            Some(user) => Cow::Borrowed(user),
+            Some(user) => Cow::Owned(Cred::clone(&user)),
             None if self.session.squashes_root() => Cow::Owned(cred.clone().squashed()),
             None => Cow::Borrowed(cred),
         }
@@ -105,7 +105,7 @@ impl ClientState {
             _ => home().ok_or(WaitCause::NotCached)?,
         };
 
-        self.walk_up(user, dir).map_err(|cause| match cause {
+        self.walk_up(&user, dir).map_err(|cause| match cause {
             Unreached::Unknown(_) => WaitCause::NotCached,
             Unreached::Forbidden => WaitCause::Permission,
         })
@@ -137,7 +137,7 @@ impl ClientState {
             let Some(known) = self.cache.last_attr(dir).filter(|_| dir != InodeNo::ROOT) else { break };
             dir = InodeNo(known.parent);
             if self.cache_permissions(dir).await
-                && self.cached_permissions(dir).is_some_and(|above| !above.lets_search(user))
+                && self.cached_permissions(dir).is_some_and(|above| !above.lets_search(&user))
             {
                 return FsError::new(
                     ErrorCode::ErrorAccess,
@@ -168,7 +168,7 @@ impl ClientState {
         let mut next = dir;
         while self.cache_permissions(next).await
             && let Some(user) = self.session.user()
-            && let Err(Unreached::Unknown(above)) = self.walk_up(user, dir)
+            && let Err(Unreached::Unknown(above)) = self.walk_up(&user, dir)
             && above != next
         {
             next = above;

@@ -1,6 +1,6 @@
-//! Identities: recognises a peer's, and creates, revokes and renews them.
+//! Identities: recognises a peer's, and creates, changes, revokes and renews them.
 
-use super::identity_rules::{self, row_of};
+use super::identity_rules::{self, row_of, with_rule_of};
 use super::{AccessControl, internal};
 use crate::chunks::nodes::millis;
 use crate::leader::context::MasterContext;
@@ -94,6 +94,8 @@ impl AccessControl {
             grace_served_ms: 0,
             superseding_ms: 0,
             has_copies: false,
+            changed_ms: 0,
+            last_addresses: Vec::new(),
             ..rule
         };
         let certificates = self.certify(&row, public_key, false)?;
@@ -101,18 +103,26 @@ impl AccessControl {
         Ok(certificates)
     }
 
+    /// Fails unless an identity can be confined to this inode.
+    async fn check_root(&self, root: u64) -> Result<(), Status> {
+        if root <= InodeNo::ROOT.get() {
+            return Ok(());
+        }
+
+        let attr = state::attr(&*self.namespace.kv(), InodeNo(root)).map_err(internal)?;
+        attr.filter(|attr| attr.kind() == Kind::Dir && attr.nlink > 0)
+            .ok_or_else(|| Status::failed_precondition("the identity's root is not a directory"))?;
+        self.need_parent_index().await
+    }
+
     pub async fn create(&self, request: v1::CreateIdentityRequest) -> Result<Certificates, Status> {
         let mut rule = request.identity.unwrap_or_default();
         if rule.root == InodeNo::ROOT.get() {
             rule.root = 0;
         }
-        if rule.root != 0 {
-            let root = state::attr(&*self.namespace.kv(), InodeNo(rule.root)).map_err(internal)?;
-            root.filter(|root| root.kind() == Kind::Dir && root.nlink > 0)
-                .ok_or_else(|| Status::failed_precondition("the identity's root is not a directory"))?;
-        }
+        self.check_root(rule.root).await?;
 
-        if rule.root != 0 || rule.user.is_some() {
+        if rule.user.is_some() {
             self.need_parent_index().await?;
         }
         rule.expires_ms =
@@ -123,6 +133,32 @@ impl AccessControl {
         let certificates = self.change(|_, changed| self.add(rule, &request.public_key, changed)).await?;
         tracing::info!(name, role, "an identity was created");
         Ok(certificates)
+    }
+
+    /// Changes the root and the groups of an identity, and of its mount credentials.
+    pub async fn change_rule(&self, request: &v1::ChangeIdentityRequest) -> Result<IdentityRow, Status> {
+        self.check_root(request.root).await?;
+
+        let change = |_: &mut v1::AccessRow, changed: &mut Vec<IdentityRow>| {
+            let old = self.key_owner(&request.name)?;
+            let keys = self.keys_row(old.id)?;
+            if keys.parent != 0 {
+                return Err(identity_rules::IdentityError::FollowsParent(old.name).into());
+            }
+
+            let new = identity_rules::change(&old, request, self.now_ms())?;
+            if new != old {
+                changed.push(new.clone());
+                changed.extend(self.active_mounts(&keys)?.into_iter().map(|mount| with_rule_of(mount, &new)));
+            }
+            Ok(new)
+        };
+
+        let identity = self.change(change).await?;
+        tracing::info!(name = identity.name, "an identity was changed");
+        self.publish_policy().map_err(internal)?;
+        self.spread_revocations("the identity is changed, but a restore could undo that").await?;
+        Ok(identity)
     }
 
     /// Sets what an identity may lock, if a grant is given, and reports that.

@@ -1,17 +1,17 @@
-//! The decisions about identities, without I/O: who is recognised, added, revoked and renewed.
+//! The decisions about identities, without I/O: who is recognised, added, changed, revoked and renewed.
 
 use super::{personal, token_rules};
+pub(super) use dfs_proto::access::GROUPS_MAX;
 use dfs_proto::access::check_name;
 use dfs_proto::limits::PATH_MAX;
-use dfs_proto::v1::{AccessRow, IdentityRow, RenewRequest, Role};
+use dfs_proto::v1::{AccessRow, ChangeIdentityRequest, Cred, IdentityRow, RenewRequest, Role};
 use dfs_proto::{FeatureLevel, InodeNo};
 use dfs_transport::tls::Subject;
 use std::sync::Arc;
 use tonic::{Code, Status};
 
-/// The most identities, revoked ones included, and the most supplementary groups of a user.
+/// The most identities, revoked ones included.
 pub(super) const IDENTITIES_MAX: usize = 65_536;
-pub(super) const GROUPS_MAX: usize = 256;
 
 /// The row of an identity that registers itself.
 pub fn row_of(subject: &Subject) -> IdentityRow {
@@ -59,6 +59,12 @@ pub enum IdentityError {
     TooMany,
     #[error("there is no identity {0}")]
     NotFound(String),
+    #[error("{0} is a mount credential: change the identity that has created it")]
+    FollowsParent(String),
+    #[error("{0} is no user identity, so it has no groups")]
+    HasNoGroups(String),
+    #[error("{0} would be left without a group: add another")]
+    NeedsGroup(String),
 }
 
 impl IdentityError {
@@ -76,6 +82,7 @@ impl IdentityError {
             Self::Personal(_) => Code::PermissionDenied,
             Self::Unknown(_) | Self::Changed(_) => Code::Unauthenticated,
             Self::InvalidName(_) | Self::InvalidRule(_) => Code::InvalidArgument,
+            Self::FollowsParent(_) | Self::HasNoGroups(_) | Self::NeedsGroup(_) => Code::FailedPrecondition,
             Self::Exists(_) => Code::AlreadyExists,
             Self::TooMany => Code::ResourceExhausted,
             Self::NotFound(_) => Code::NotFound,
@@ -114,19 +121,7 @@ pub fn recognise(
 pub fn check_rule(rule: &IdentityRow) -> Result<(), IdentityError> {
     check_name(&rule.name).map_err(IdentityError::InvalidName)?;
 
-    let is_restricted = rule.root != 0 || rule.read_only || rule.root_squash;
-    let fits_role = match (rule.role(), &rule.user) {
-        (Role::Admin | Role::Chunkd, None) => !is_restricted,
-        (Role::Machine, None) => true,
-        (Role::User, Some(user)) => {
-            // The highest number introduces capabilities.
-            let has_reserved_id = [user.uid, user.gid].iter().chain(&user.groups).any(|id| *id == u32::MAX);
-            user.groups.len() <= GROUPS_MAX && !has_reserved_id
-        }
-        _ => false,
-    };
-
-    if fits_role && rule.path.len() <= PATH_MAX {
+    if rule.fits_role() && rule.path.len() <= PATH_MAX {
         Ok(())
     } else {
         Err(IdentityError::InvalidRule(rule.role()))
@@ -152,6 +147,47 @@ pub fn check_addition<'r>(
         None if all.len() >= IDENTITIES_MAX => Err(IdentityError::TooMany),
         None => Ok(None),
     }
+}
+
+/// The row with the root and the groups that an admin asks for.
+pub fn change(
+    row: &IdentityRow,
+    request: &ChangeIdentityRequest,
+    now_ms: u64,
+) -> Result<IdentityRow, IdentityError> {
+    let mut new = IdentityRow { user: regroup(row, request)?, ..row.clone() };
+    let root = if request.root == InodeNo::ROOT.get() { 0 } else { request.root };
+    if request.root != 0 && root != row.root {
+        new.root = root;
+        new.path = request.path.clone();
+        new.former_roots.clear();
+    }
+    check_rule(&new)?;
+
+    if new != *row {
+        // The revocation list orders the rules by this time.
+        new.changed_ms = now_ms.max(row.changed_ms + 1);
+    }
+    Ok(new)
+}
+
+/// A row with the root and the groups of another.
+pub fn with_rule_of(row: IdentityRow, model: &IdentityRow) -> IdentityRow {
+    let IdentityRow { root, path, former_roots, user, changed_ms, .. } = model.clone();
+    IdentityRow { root, path, former_roots, user, changed_ms, ..row }
+}
+
+fn regroup(row: &IdentityRow, request: &ChangeIdentityRequest) -> Result<Option<Cred>, IdentityError> {
+    let ChangeIdentityRequest { groups, added_groups, removed_groups, .. } = request;
+    if groups.is_empty() && added_groups.is_empty() && removed_groups.is_empty() {
+        return Ok(row.user.clone());
+    }
+
+    let user = row.user.as_ref().ok_or_else(|| IdentityError::HasNoGroups(row.name.clone()))?;
+    let mut all: Vec<_> = if groups.is_empty() { user.all_groups().collect() } else { groups.clone() };
+    all.extend(added_groups);
+    all.retain(|gid| !removed_groups.contains(gid));
+    Cred::with_groups(user.uid, all).map(Some).ok_or_else(|| IdentityError::NeedsGroup(row.name.clone()))
 }
 
 /// The rows that the revocation of a name changes. An admin may know any join token, so its revocation
@@ -261,7 +297,7 @@ pub fn awaiting_renewal(all: Vec<IdentityRow>, authorities: u64, now_ms: u64) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dfs_proto::v1::{Cred, JoinTokenRow};
+    use dfs_proto::v1::JoinTokenRow;
 
     const NOW: u64 = 1000;
 
@@ -351,6 +387,40 @@ mod tests {
         ] {
             assert_eq!(check_rule(&rule), Err(IdentityError::InvalidRule(rule.role())));
         }
+    }
+
+    #[test]
+    fn a_user_keeps_a_primary_group() {
+        let ann = IdentityRow { user: Cred::with_groups(1, [10, 20]), ..with_role(Role::User) };
+        let groups_after = |groups: &[u32], added: &[u32], removed: &[u32]| {
+            let request = ChangeIdentityRequest {
+                groups: groups.into(),
+                added_groups: added.into(),
+                removed_groups: removed.into(),
+                ..ChangeIdentityRequest::default()
+            };
+            change(&ann, &request, NOW).map(|row| row.user.unwrap().all_groups().collect::<Vec<_>>())
+        };
+
+        assert_eq!(groups_after(&[], &[30, 10], &[]), Ok(vec![10, 20, 30]));
+        assert_eq!(groups_after(&[], &[], &[10, 99]), Ok(vec![20]));
+        assert_eq!(groups_after(&[30, 10], &[], &[]), Ok(vec![30, 10]));
+        assert_eq!(groups_after(&[], &[], &[10, 20]), Err(IdentityError::NeedsGroup("ann".into())));
+        assert_eq!(groups_after(&[], &[u32::MAX], &[]), Err(IdentityError::InvalidRule(Role::User)));
+    }
+
+    #[test]
+    fn only_a_real_change_gets_a_later_time() {
+        let row = IdentityRow { root: 5, former_roots: vec![4], changed_ms: NOW + 9, ..active() };
+        let to = |root| ChangeIdentityRequest { root, ..ChangeIdentityRequest::default() };
+
+        assert_eq!(change(&row, &to(0), NOW), Ok(row.clone()));
+        assert_eq!(change(&row, &to(5), NOW), Ok(row.clone()));
+        assert_eq!(change(&row, &to(1), NOW), Ok(IdentityRow { changed_ms: NOW + 10, ..active() }));
+        assert_eq!(
+            change(&with_role(Role::Admin), &to(5), NOW),
+            Err(IdentityError::InvalidRule(Role::Admin))
+        );
     }
 
     #[test]

@@ -47,6 +47,8 @@ pub(crate) struct AccessControl {
     /// Held from the read of the access row until its change is applied.
     changing: Mutex<()>,
     keeper: Keeper,
+    /// Held while the policy is published. It is taken before the session tables.
+    cutoffs: parking_lot::Mutex<revocation::tokens::Cutoffs>,
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for map_err")]
@@ -63,6 +65,7 @@ impl AccessControl {
             policy: watch::Sender::default(),
             changing: Mutex::default(),
             keeper: Keeper::default(),
+            cutoffs: parking_lot::Mutex::default(),
         };
         if access.master.authority.is_some() {
             authority::adopt(&access.master).await;
@@ -157,6 +160,9 @@ impl AccessControl {
         let mut identities = Vec::new();
         let mut sharing = v1::ChangeSharing::default();
         let result = decide(&mut row, &mut identities, &mut sharing)?;
+        if self.level()? >= FeatureLevel::V8 {
+            revocation::former_clients::record(&self.namespace, &mut identities);
+        }
 
         let access = v1::ChangeAccess { access: Some(row), identities };
         let op = if sharing == v1::ChangeSharing::default() {

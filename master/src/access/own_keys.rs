@@ -38,7 +38,7 @@ impl AccessControl {
         if self.keys_row(identity)?.parent == 0 { Ok(()) } else { Err(MountError::IsMount.into()) }
     }
 
-    fn active_mounts(&self, keys: &IdentityKeysRow) -> Result<Vec<IdentityRow>, Status> {
+    pub(super) fn active_mounts(&self, keys: &IdentityKeysRow) -> Result<Vec<IdentityRow>, Status> {
         let mut mounts = Vec::new();
         for id in &keys.mounts {
             mounts.extend(self.identity(*id)?.filter(|row| row.revoked_ms == 0));

@@ -14,6 +14,8 @@ use tokio::sync::Notify;
 /// The `error` of their records.
 pub const UNAUTHENTICATED: &str = "unauthenticated";
 pub const REVOKED: &str = "revoked";
+/// The same, from where the identity had a session when it was revoked.
+pub const REVOKED_CLIENT: &str = "revoked_client";
 pub const WRONG_ROLE: &str = "wrong_role";
 
 /// Beyond this many waiting records, further ones are only counted.

@@ -2,7 +2,7 @@
 //! states them for operators.
 
 use crate::leader::audit_settings::AuditSettings;
-use crate::leader::refusals::{REVOKED, UNAUTHENTICATED};
+use crate::leader::refusals::{REVOKED, REVOKED_CLIENT, UNAUTHENTICATED};
 use bytes::Bytes;
 use dfs_proto::InodeNo;
 use dfs_proto::monitor::ADMIN_OP;
@@ -142,6 +142,7 @@ impl Detector {
             "" if !detects_mass_changes || !affects_losses => return None,
             "" => (Rule::MassChange, self.settings.mass_change_files as u64),
             REVOKED => (Rule::RevokedCredential, 1),
+            REVOKED_CLIENT => return None,
             UNAUTHENTICATED => (Rule::FailedAuthentication, FAILED_AUTHENTICATIONS),
             _ if record.op == ADMIN_OP => return None,
             _ => (Rule::Denials, DENIALS),

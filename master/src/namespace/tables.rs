@@ -148,6 +148,28 @@ impl SessionTables {
         self.fence(id) || self.dormant.release(id)
     }
 
+    /// Ends the sessions whose identity has lost a root or a group, because their leases and caches rest on
+    /// that. After any other change, only the stream ends, and the next one gets the new rule.
+    pub fn disconnect_outdated(&mut self, identities: &[v1::IdentityRow]) {
+        let rows: BTreeMap<_, _> = identities.iter().map(|row| (row.id, row)).collect();
+
+        let mut ended = Vec::new();
+        for (id, session) in &mut self.sessions {
+            let Some(row) = rows.get(&session.identity.0) else { continue };
+            if id.get() < row.first_session {
+                ended.push(*id);
+            } else if session.rule_ms < row.changed_ms {
+                session.rule_ms = row.changed_ms;
+                session.attached = false;
+                session.generation.send_modify(|generation| *generation += 1);
+            }
+        }
+
+        for id in ended {
+            self.evict(id);
+        }
+    }
+
     /// Whether this leader has never learned what a session holds.
     pub fn is_unclaimed(&self, id: SessionId) -> bool {
         self.unclaimed.contains(&id)

@@ -13,7 +13,6 @@ use dfs_proto::limits::{ASYNC_NESTING_MAX, DEPTH_MAX};
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::mutation::Op;
 use dfs_proto::v1::{self, Answer, Kind, tree_change};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,21 +38,9 @@ pub fn with_own_rules(link: &SessionLink, page: &v1::DirPage) -> Vec<InodeNo> {
 
 /// Ends the sessions whose identity has another root now. Their leases and caches are those of the old one.
 fn end_outdated_sessions(namespace: &Namespace) {
-    let identities = match access::identities(&*namespace.kv()) {
-        Ok(identities) => identities,
-        Err(error) => {
-            store_failed("reading the identities", &error);
-            return;
-        }
-    };
-    let first_sessions: BTreeMap<_, _> = identities.iter().map(|row| (row.id, row.first_session)).collect();
-
-    let mut tables = namespace.tables();
-    let sessions: Vec<_> = tables.sessions.iter().map(|(id, session)| (*id, session.identity.0)).collect();
-    for (id, identity) in sessions {
-        if first_sessions.get(&identity).is_some_and(|first| id.get() < *first) {
-            tables.evict(id);
-        }
+    match access::identities(&*namespace.kv()) {
+        Ok(identities) => namespace.tables().disconnect_outdated(&identities),
+        Err(error) => drop(store_failed("reading the identities", &error)),
     }
 }
 

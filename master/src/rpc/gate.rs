@@ -3,10 +3,11 @@
 
 use crate::access::identities::recognise;
 use crate::access::identity_rules::IdentityError;
+use crate::access::revocation::former_clients;
 use crate::access::{authentication_is_off, personal};
 use crate::leader::context::{MasterContext, RAFT_WAIT};
 use crate::leader::redirect_to_leader;
-use crate::leader::refusals::{REVOKED, UNAUTHENTICATED, WRONG_ROLE, actor_of};
+use crate::leader::refusals::{REVOKED, REVOKED_CLIENT, UNAUTHENTICATED, WRONG_ROLE, actor_of};
 use crate::leader::supervisor::Supervisor;
 use crate::subsystems::Subsystems;
 use dfs_env::LogRateLimit;
@@ -145,6 +146,7 @@ fn note_refusal(master: &MasterContext, peer: &IdentifiedPeer, status: &Status) 
     }
 
     let error = match IdentityError::behind(status) {
+        Some(IdentityError::Revoked(_)) if former_clients::include(master, peer) => REVOKED_CLIENT,
         Some(IdentityError::Revoked(_)) => REVOKED,
         Some(IdentityError::WrongRole { .. } | IdentityError::Personal(_)) => WRONG_ROLE,
         _ if matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated) => UNAUTHENTICATED,

@@ -42,6 +42,22 @@ impl IdentitiesService {
     }
 }
 
+fn describe_change(request: &v1::ChangeIdentityRequest) -> String {
+    let mut parts = Vec::new();
+    if request.root != 0 {
+        parts.push(format!("root {:?}", String::from_utf8_lossy(&request.path)));
+    }
+
+    let lists =
+        [("groups", &request.groups), ("add", &request.added_groups), ("remove", &request.removed_groups)];
+    for (label, groups) in lists {
+        if !groups.is_empty() {
+            parts.push(format!("{label} {groups:?}"));
+        }
+    }
+    format!("change identity {}: {}", request.name, parts.join(", "))
+}
+
 #[tonic::async_trait]
 impl v1::identities_server::Identities for IdentitiesService {
     async fn create(&self, request: Request<v1::CreateIdentityRequest>) -> Reply<v1::Certificates> {
@@ -75,6 +91,11 @@ impl v1::identities_server::Identities for IdentitiesService {
         let name = &request.get_ref().name;
         let revoked = self.audited(format!("revoke identity {name}")).await?.revoke(name).await?;
         Ok(Response::new(v1::RevokeIdentityReply { revoked }))
+    }
+
+    async fn change(&self, request: Request<v1::ChangeIdentityRequest>) -> Reply<v1::IdentityRow> {
+        let request = request.get_ref();
+        self.audited(describe_change(request)).await?.change_rule(request).await.map(Response::new)
     }
 
     async fn create_join_token(

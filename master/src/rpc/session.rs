@@ -163,7 +163,8 @@ async fn attach(
     } else {
         let session = SessionId(hello.session);
         if session.get() < identity.first_session {
-            let text = format!("session {session} has ended, because its root directory was restored");
+            let text =
+                format!("session {session} has ended, because its identity's root or groups have changed");
             return Err(FsError::new(ErrorCode::ErrorSessionExpired, text).into());
         }
         resume(&namespace, session, hello.nonce).await?;
@@ -194,6 +195,8 @@ async fn attach(
             attached.max_level = Some(max_level);
             attached.release = dfs_proto::version::reported_release(&hello.release);
             attached.identity = (identity.id, identity.name.clone());
+            attached.rule_ms = identity.changed_ms;
+            attached.address = refusals::actor_of(peer).address;
             attached.recalls.extend(recalls);
         }
 
@@ -210,6 +213,12 @@ async fn attach(
         (Arc::new(SessionLink::new(Arc::clone(&namespace), session, rule, actor, generation, replaced)), last)
     };
     namespace.reclaim(last);
+
+    // A change of the identity finds only the sessions that are in the tables by then.
+    let current = identify(master, peer)?.unwrap_or_default();
+    if (current.changed_ms, current.first_session) != (identity.changed_ms, identity.first_session) {
+        return Err(FsError::new(ErrorCode::ErrorUnavailable, "the identity has just been changed").into());
+    }
 
     if let Some(predecessor) = &predecessor {
         namespace.contest_inherited(predecessor, &locks).await?;

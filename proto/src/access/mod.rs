@@ -9,12 +9,15 @@ pub mod rates;
 pub mod scoped_token;
 mod sign_outs;
 
-use crate::v1::{ChangeAccess, ChangeSharing, IdentityRow, Role};
+use crate::v1::{ChangeAccess, ChangeSharing, Cred, IdentityRow, Role};
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
+use std::collections::BTreeSet;
 
 /// The longest name of an identity, in bytes.
 pub const NAME_MAX: usize = 64;
+/// The most supplementary groups of a user identity.
+pub const GROUPS_MAX: usize = 256;
 /// The default lifetime of a certificate.
 pub const CERTIFICATE_LIFETIME_S: u64 = 365 * 86_400;
 /// The file of the revocation list in a data directory.
@@ -81,6 +84,44 @@ impl IdentityRow {
     pub const fn is_active(&self, now_ms: u64) -> bool {
         self.revoked_ms == 0 && (self.expires_ms == 0 || now_ms < self.expires_ms)
     }
+
+    /// Whether its role can have its restrictions.
+    #[must_use]
+    pub fn fits_role(&self) -> bool {
+        let is_restricted = self.root != 0 || self.read_only || self.root_squash;
+        match (self.role(), &self.user) {
+            (Role::Admin | Role::Chunkd, None) => !is_restricted,
+            (Role::Machine, None) => true,
+            (Role::User, Some(user)) => {
+                // The highest number introduces capabilities.
+                let has_reserved_id = user.uid == u32::MAX || user.all_groups().any(|gid| gid == u32::MAX);
+                user.groups.len() <= GROUPS_MAX && !has_reserved_id
+            }
+            _ => false,
+        }
+    }
+
+    /// Whether it has the root and all the groups of another rule.
+    #[must_use]
+    pub fn covers(&self, other: &Self) -> bool {
+        let has_group = |gid| self.user.as_ref().is_some_and(|user| user.in_group(gid));
+        self.root == other.root && other.user.iter().flat_map(Cred::all_groups).all(has_group)
+    }
+}
+
+impl Cred {
+    /// A user with these groups, each once. The first is the primary one. None: there is no group.
+    #[must_use]
+    pub fn with_groups(uid: u32, groups: impl IntoIterator<Item = u32>) -> Option<Self> {
+        let mut seen = BTreeSet::new();
+        let mut groups = groups.into_iter().filter(|gid| seen.insert(*gid));
+        Some(Self { uid, gid: groups.next()?, groups: groups.collect() })
+    }
+
+    /// The primary group, and then the others.
+    pub fn all_groups(&self) -> impl Iterator<Item = u32> {
+        [self.gid].into_iter().chain(self.groups.iter().copied())
+    }
 }
 
 impl ChangeAccess {
@@ -88,6 +129,12 @@ impl ChangeAccess {
     #[must_use]
     pub fn records_renewals(&self) -> bool {
         self.identities.iter().any(|row| row.renewed_ms != 0 || row.has_copies)
+    }
+
+    /// Whether it writes the fields of level 8 for a changed or revoked identity.
+    #[must_use]
+    pub fn records_changes(&self) -> bool {
+        self.identities.iter().any(|row| row.changed_ms != 0 || !row.last_addresses.is_empty())
     }
 
     #[must_use]

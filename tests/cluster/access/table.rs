@@ -40,6 +40,7 @@ const RPCS: &[(&str, &str)] = &[
     ("Identities/Create", "aM"),
     ("Identities/List", "aM"),
     ("Identities/Revoke", "aM"),
+    ("Identities/Change", "aM"),
     ("Identities/GrantLocks", "aM"),
     ("Identities/CreateJoinToken", "aM"),
     ("Identities/ChangeAuthority", "aM"),

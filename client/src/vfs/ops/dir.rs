@@ -131,8 +131,8 @@ impl Client {
     /// masters may squash, or take for the identity's user.
     fn kernel_decides_listing(&self, dir: InodeNo) -> bool {
         let inner = &self.inner;
-        let may_list = |user| inner.cache.last_attr(dir).is_some_and(|dir| inner.lets_list(user, dir));
-        !inner.session.squashes_root() && inner.session.user().is_none_or(may_list)
+        let may_list = |user: &Cred| inner.cache.last_attr(dir).is_some_and(|dir| inner.lets_list(user, dir));
+        !inner.session.squashes_root() && inner.session.user().as_deref().is_none_or(may_list)
     }
 
     /// A cached page, if everything in it is still valid.

@@ -1,5 +1,5 @@
 //! Revocation: ends the sessions of revoked and expired identities, and publishes their ids to the chunk
-//! daemons.
+//! daemons. A change of an identity's root or groups takes the same way.
 
 use crate::access::AccessControl;
 use crate::leader::job::{BackgroundJob, Progress};
@@ -13,15 +13,21 @@ use std::time::Duration;
 const TICK: Duration = Duration::from_millis(250);
 
 impl AccessControl {
-    /// Reads the policy from the state. Returns the time at which the next identity expires.
+    /// Reads the policy from the state, and disconnects the sessions whose rule has changed. Returns the time
+    /// at which the next identity expires.
     pub(in crate::access) fn publish_policy(&self) -> io::Result<u64> {
+        let mut cutoffs = self.cutoffs.lock();
         let now_ms = self.now_ms();
         let (active, barred): (Vec<_>, Vec<_>) = state::access::identities(&*self.namespace.kv())?
             .into_iter()
             .partition(|row| row.is_active(now_ms));
+
+        self.namespace.tables().disconnect_outdated(&active);
+        let cutoffs = cutoffs.update(&active, self.master.clock.token_time_ms());
+
         let authorities = self.authorities().map_err(io::Error::other)?;
         let keys = authorities.token_keys.iter().map(|key| key.expose().to_vec().into()).collect();
-        let policy = TokenPolicy { keys, barred: barred.iter().map(|row| row.id).collect() };
+        let policy = TokenPolicy { keys, barred: barred.iter().map(|row| row.id).collect(), cutoffs };
         if *self.policy.borrow() != policy {
             self.policy.send_replace(policy);
         }

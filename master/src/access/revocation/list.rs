@@ -1,7 +1,9 @@
 //! The revocation list, without I/O: what it takes from rows, what it changes in them, and its signature.
 //!
-//! Every merge only takes access away, and their order does not matter. So an outdated list does no harm.
+//! A merge takes access away, or keeps the later of two keys or rules. Their order does not matter, so an
+//! outdated list does no harm.
 
+use crate::access::identity_rules::with_rule_of;
 use crate::access::link_rules::LINKS_MAX;
 use crate::leader::keyring::Generation;
 use bytes::Bytes;
@@ -32,6 +34,13 @@ fn may_register_itself(row: &IdentityRow) -> bool {
 fn merge_identity(row: &mut IdentityRow, known: &IdentityRow, level: FeatureLevel) {
     if row.revoked_ms == 0 {
         row.revoked_ms = known.revoked_ms;
+    }
+    if known.changed_ms > row.changed_ms {
+        *row = with_rule_of(std::mem::take(row), known);
+        if level < FeatureLevel::V8 {
+            row.changed_ms = 0;
+            row.former_roots.clear();
+        }
     }
     if level >= FeatureLevel::V8 {
         if known.renewed_ms > row.renewed_ms {
@@ -91,7 +100,7 @@ fn purpose(history: &str, seed: &[u8]) -> String {
 
 impl List {
     pub fn add_identity(&mut self, row: &IdentityRow) {
-        if row.revoked_ms == 0 && row.renewed_ms == 0 && !row.has_copies {
+        if row.revoked_ms == 0 && row.renewed_ms == 0 && row.changed_ms == 0 && !row.has_copies {
             return;
         }
 
@@ -242,6 +251,17 @@ mod tests {
         let renewed = |renewed_ms| IdentityRow { renewed_ms, ..IdentityRow::default() };
         assert_eq!(corrected_identity(Some(&row), &renewed(9), FeatureLevel::V8), Some(renewed(9)));
         assert_eq!(corrected_identity(Some(&row), &renewed(5), FeatureLevel::V8), None);
+    }
+
+    #[test]
+    fn the_later_of_two_rules_wins() {
+        let rule = |root, changed_ms| IdentityRow { root, changed_ms, ..IdentityRow::default() };
+        let known = &listed(&rule(7, 20)).identities[&0];
+
+        assert_eq!(corrected_identity(Some(&rule(5, 10)), known, FeatureLevel::V8), Some(rule(7, 20)));
+        assert_eq!(corrected_identity(Some(&rule(5, 30)), known, FeatureLevel::V8), None);
+        assert_eq!(corrected_identity(Some(&rule(5, 0)), known, FeatureLevel::V7), Some(rule(7, 0)));
+        assert_eq!(corrected_identity(Some(&rule(7, 0)), known, FeatureLevel::V7), None);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! A backup lacks what was revoked after it. So every chunk daemon keeps a *revocation list*:
 //!
 //! ```text
-//!   state ──── revoked, replaced, signed out ────▶ leader's list ──replace──▶ each chunk daemon
+//!   state ──── revoked, changed, signed out ─────▶ leader's list ──replace──▶ each chunk daemon
 //!     ▲                                              │    ▲   ▲                   │      │
 //!     └──────────── whatever the state lacks ────────┘    │   └──once a term──────┘      │
 //!                                                         └── file ◀── restore, recover ─┘
@@ -14,6 +14,8 @@
 //! decides, `keeper.rs` acts, and `store.rs` reaches the daemons.
 
 pub(super) mod enforce;
+pub(crate) mod former_clients;
 pub(super) mod keeper;
 mod list;
 pub(crate) mod store;
+pub(super) mod tokens;

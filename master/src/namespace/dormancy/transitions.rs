@@ -47,6 +47,7 @@ impl SessionTables {
             host: session.row.host.clone(),
             identity: session.identity.0,
             identity_name: session.identity.1.clone(),
+            address: session.address.clone(),
             since_ms: self.dormant.clock_ms(now),
             locks_of_others: of_others.map(|(ino, lock)| span_of(ino, lock)).take(ENTRIES_MAX).collect(),
             open: spans_of(self.opens.of(id)),
@@ -126,7 +127,10 @@ impl Namespace {
             return None;
         }
 
-        let row = self.tables().dormant_row(id, cluster.next_ino, self.now())?;
+        let mut row = self.tables().dormant_row(id, cluster.next_ino, self.now())?;
+        if master.level().ok()? < dfs_proto::FeatureLevel::V8 {
+            row.address.clear();
+        }
         Some(self.dormancy_step(Op::Begin(Begin { session: id.get(), row: Some(row) })))
     }
 

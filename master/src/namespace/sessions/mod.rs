@@ -16,6 +16,10 @@ pub(crate) struct Session {
     pub row: SessionRow,
     /// The id and name of its client's identity; 0 and empty without one, and until the client attaches.
     pub identity: (u64, String),
+    /// That identity's `changed_ms` when the client attached.
+    pub rule_ms: u64,
+    /// Its client's address, without the port; empty until the client attaches.
+    pub address: String,
     /// Time since boot at its last sign of life, or at the election.
     pub seen: Duration,
     /// Counts the streams that attached it; only the newest one serves.
@@ -53,6 +57,8 @@ impl Session {
         Self {
             row,
             identity: Default::default(),
+            rule_ms: 0,
+            address: String::new(),
             seen: now,
             generation: watch::Sender::new(0),
             closing: false,

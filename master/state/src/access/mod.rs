@@ -52,7 +52,21 @@ pub(super) fn change(s: &mut ApplyContext<'_>, op: &v1::ChangeAccess) -> OpResul
     };
     s.tx.put_row(keys::access(), access);
     for identity in &op.identities {
-        s.tx.put_row(keys::identity(identity.id), identity);
+        let mut identity = identity.clone();
+        if loses_access(&s.tx, &identity)? {
+            identity.first_session = s.cluster.next_session;
+        }
+        s.tx.put_row(keys::identity(identity.id), &identity);
     }
     Ok(Body::Empty(v1::Empty {}))
+}
+
+/// Whether a row takes a root or a group away. Its sessions may have cached what those gave, so they must end.
+fn loses_access(tx: &Tx<'_>, new: &IdentityRow) -> io::Result<bool> {
+    if new.changed_ms == 0 {
+        return Ok(false);
+    }
+
+    let old: Option<IdentityRow> = tx.row(&keys::identity(new.id))?;
+    Ok(old.is_some_and(|old| !new.covers(&old)))
 }
