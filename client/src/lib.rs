@@ -34,6 +34,7 @@
 //! | `async_meta` | bookkeeping for metadata operations that return before the master has applied them |
 //! | `journal` | a mount's local record of the changes that the cluster does not have yet |
 //! | [`history`] | comparing snapshots, and restoring from snapshots, versions and the trash |
+//! | [`users`] | adding and removing users, and their names on this machine |
 //! | `cache` | attributes, names and directory listings |
 //! | `data` | file contents: the read and write paths to the chunk daemons |
 
@@ -63,6 +64,7 @@ pub mod personal;
 mod private_dir;
 mod session;
 pub mod settings;
+pub mod users;
 mod vfs;
 
 #[doc(inline)]

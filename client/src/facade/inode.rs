@@ -200,6 +200,12 @@ impl Inode {
         self.fs.client.query_tree(&self.fs.cred, self.ino(), topic, &[]).await
     }
 
+    /// What a user or a group has below it.
+    pub(crate) async fn usage_of(&self, owner: Account) -> FsResult<dfs_proto::v1::AccountUsage> {
+        let mut found = self.fs.client.usage_by_account(&self.fs.cred, self.ino(), owner..=owner).await?;
+        Ok(found.pop().unwrap_or_default())
+    }
+
     /// The space that the cluster and the quotas above it leave.
     pub async fn space(&self) -> FsResult<FsStats> {
         self.fs.client.statfs_at(self.ino()).await

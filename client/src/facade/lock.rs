@@ -1,10 +1,16 @@
 //! Advisory locks on whole files. They conflict with both the flock and the fcntl locks of a mount.
 
 use super::{File, Inode, to_completion};
-use dfs_proto::FsResult;
-use dfs_proto::v1::{Lock, lock};
+use dfs_proto::v1::{ErrorCode, Lock, lock};
+use dfs_proto::{FsError, FsResult};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 use tokio::runtime::Handle;
+use tokio::time::Instant;
+
+/// It outlasts the session of a holder that was killed.
+const LOCK_WAIT: Duration = Duration::from_secs(60);
+const LOCK_PAUSE: Duration = Duration::from_millis(50);
 
 /// A held lock. Dropping it releases it in the background.
 pub struct FileLock {
@@ -33,6 +39,29 @@ impl Inode {
             Ok(FileLock { file: Some(file), owner: lock.owner, runtime: Handle::current() })
         })
         .await
+    }
+
+    /// Runs `work` under an exclusive lock, which a directory can have too. It must not be cancelled.
+    pub(crate) async fn while_locked<T>(&self, work: impl Future<Output = T>) -> FsResult<T> {
+        let client = &self.fs.client;
+        let lock = whole_file(lock::Type::Write);
+        let deadline = Instant::now() + LOCK_WAIT;
+        while let Err(error) = client.setlk(self.ino(), lock).await {
+            if error.code != ErrorCode::ErrorWouldBlock {
+                return Err(error);
+            }
+            if Instant::now() >= deadline {
+                return Err(FsError::new(ErrorCode::ErrorBusy, "another client keeps the directory locked"));
+            }
+            tokio::time::sleep(LOCK_PAUSE).await;
+        }
+
+        let result = Box::pin(work).await;
+        // The result must not be lost, and the lock ends with the session.
+        if let Err(error) = client.release_locks(self.ino(), lock.owner).await {
+            tracing::warn!(%error, "cannot unlock a directory");
+        }
+        Ok(result)
     }
 
     /// Whether any client, this one included, holds a lock on the file.
