@@ -65,7 +65,7 @@ const HEADINGS: [&str; 11] = [
     "RULE",
     ">COUNT",
     "IDENTITY",
-    ">UID",
+    "USER",
     "ADDRESS",
     "SNAPSHOT",
     "LAST PATH",
@@ -89,7 +89,8 @@ fn row(all: &AlertsRow, alert: &Alert) -> Vec<String> {
         (false, _) => "closed",
     };
 
-    let [identity, uid, address] = format::actor_cells(alert.actor.as_ref());
+    let [identity, _, address] = format::actor_cells(alert.actor.as_ref());
+    let user = alert.actor.as_ref().and_then(|actor| actor.uid).map(format::accounts::user_name);
     let protected: Vec<_> = directories(all, alert).into_iter().map(format::name).collect();
     vec![
         alert.id.to_string(),
@@ -98,7 +99,7 @@ fn row(all: &AlertsRow, alert: &Alert) -> Vec<String> {
         alert.rule().name().to_owned(),
         alert.count.to_string(),
         identity,
-        uid,
+        format::field(user.unwrap_or_default().as_bytes()),
         address,
         snapshot(alert).unwrap_or("-").to_owned(),
         format::name(&alert.path),

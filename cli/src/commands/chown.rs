@@ -4,8 +4,8 @@ use super::attributes::Targets;
 use crate::Result;
 use crate::context::Context;
 use crate::file_access::{Last, Remote};
+use dfs_client::users::accounts::{self, AccountError};
 use dfs_client::v1::{Attr, Kind, SetAttr};
-use nix::unistd::{Group, User};
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
@@ -25,29 +25,24 @@ struct Owner {
 
 #[derive(Debug, thiserror::Error)]
 enum OwnerError {
-    #[error("this machine has no {kind} '{name}'")]
-    Unknown { kind: &'static str, name: String },
+    #[error(transparent)]
+    Account(#[from] AccountError),
     #[error("expected a user or a group")]
     Empty,
 }
 
 fn parse_owner(text: &str) -> Result<Owner, OwnerError> {
-    let resolve = |name: &str, by_name: Option<u32>, kind| {
-        let by_number = name.parse().ok().filter(|id| *id != u32::MAX);
-        match by_name.or(by_number) {
-            None if !name.is_empty() => Err(OwnerError::Unknown { kind, name: name.to_owned() }),
-            id => Ok(id),
-        }
+    let (user, group) = text.split_once(':').unwrap_or((text, ""));
+    let uid = if user.is_empty() { None } else { Some(accounts::uid(user)?) };
+    let gid = if !group.is_empty() {
+        Some(accounts::gid(group)?)
+    } else if text.ends_with(':') {
+        // "USER:" means the user's login group.
+        accounts::user_named(user)?.map(|user| user.gid)
+    } else {
+        None
     };
 
-    let (user_name, group_name) = text.split_once(':').unwrap_or((text, ""));
-    let user = User::from_name(user_name).ok().flatten();
-    let group = Group::from_name(group_name).ok().flatten();
-    let uid = resolve(user_name, user.as_ref().map(|user| user.uid.as_raw()), "user")?;
-    let gid = resolve(group_name, group.map(|group| group.gid.as_raw()), "group")?;
-
-    // "USER:" means the user's login group.
-    let gid = gid.or(user.filter(|_| text.ends_with(':')).map(|user| user.gid.as_raw()));
     if uid.is_none() && gid.is_none() { Err(OwnerError::Empty) } else { Ok(Owner { uid, gid }) }
 }
 

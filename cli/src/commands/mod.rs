@@ -18,6 +18,7 @@ mod cluster;
 mod cluster_setup;
 mod completions;
 mod cp;
+mod credential_file;
 mod df;
 mod disk;
 mod doctor;
@@ -53,6 +54,7 @@ mod top;
 mod trash;
 mod tree;
 mod undo;
+mod user;
 mod versions;
 mod warm;
 
@@ -192,7 +194,10 @@ enum Command {
     /// Show, take and verify backups of the metadata; `dfs-master backup` writes one to a file
     #[command(subcommand)]
     Backup(backup::Command),
-    /// Create, list and revoke identities
+    /// Add, list and remove users, each with a home, a quota and an identity
+    #[command(subcommand)]
+    User(user::Command),
+    /// Create, change, list and revoke identities
     #[command(subcommand)]
     Access(access::Command),
     /// Create, join and upgrade a cluster
@@ -279,7 +284,8 @@ pub async fn run(cli: Cli) -> Result {
     }
 
     match cli.command {
-        Command::Access(command) => access::run(&context, command).await,
+        Command::Access(command) => Box::pin(access::run(&context, command)).await,
+        Command::User(command) => Box::pin(user::run(&context, command)).await,
         Command::Put(args) => put::run(&context, args).await,
         Command::Get(args) => get::run(&context, args).await,
         Command::Cat(args) => cat::run(&context, args).await,

@@ -5,6 +5,7 @@ use crate::context::Context;
 use crate::each::Each;
 use crate::error::{About, CliError};
 use crate::file_access::{Last, Remote};
+use crate::format::accounts::{group_name, user_name};
 use crate::{Result, format, json};
 use dfs_client::v1::{Attr, ChunkAccess, GetSlices, Kind, Layout, Slice, StorageReport, answer, query};
 use dfs_client::{InodeNo, OpenFlags};
@@ -98,13 +99,18 @@ fn to_text(path: &[u8], attr: &Attr, target: Option<&[u8]>) -> String {
         attr.version,
         attr.mode,
         format::mode(attr),
-        attr.uid,
-        attr.gid,
+        with_name(attr.uid, &user_name(attr.uid)),
+        with_name(attr.gid, &group_name(attr.gid)),
         format::utc_time(attr.atime),
         format::utc_time(attr.mtime),
         format::utc_time(attr.ctime),
         format::utc_time(attr.btime),
     )
+}
+
+/// As in "1000 (ann)". `name` may be the number again.
+fn with_name(id: u32, name: &str) -> String {
+    if name == id.to_string() { name.to_owned() } else { format!("{id} ({name})") }
 }
 
 /// The policy, and a file's bytes by form.

@@ -154,7 +154,7 @@ async fn list(context: &Context, mut listing: TrashListing, limit: usize, shown:
     loop {
         let entries = listing.read(PAGE.min(limit - printed)).await.about(shown)?;
         let rows: Vec<_> = entries.iter().map(row).collect();
-        let text = table(&[">ID", "MODE", ">UID", ">SIZE", "REMOVED", "PATH"], &rows);
+        let text = table(&[">ID", "MODE", "OWNER", ">SIZE", "REMOVED", "PATH"], &rows);
         let without_headings = text.split_once('\n').map_or("", |(_, rows)| rows);
         context.output.text(if printed == 0 { &text } else { without_headings })?;
 
@@ -228,7 +228,7 @@ fn row(entry: &TrashEntry) -> Vec<String> {
     vec![
         key.number.to_string(),
         format::mode(&attr),
-        attr.uid.to_string(),
+        format::accounts::user_name(attr.uid),
         format::size(attr.size),
         format::local_time(entry.deleted),
         format::name(&entry.path),

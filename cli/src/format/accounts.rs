@@ -1,38 +1,42 @@
 //! The names of users and groups, as this machine knows them.
 
+use dfs_client::users::accounts::{self, AccountError};
 use dfs_proto::quota::Account;
-use nix::unistd::{Group, User};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
 
-#[derive(Debug, thiserror::Error)]
-#[error("this machine has no such {0}: give its number")]
-pub struct Unknown(&'static str);
+/// A lookup may ask a server, and a listing needs the same few names for every row.
+static NAMES: Mutex<BTreeMap<Account, String>> = Mutex::new(BTreeMap::new());
+const NAMES_MAX: usize = 65_536;
 
-fn id_of(text: &str, by_name: Option<u32>, kind: &'static str) -> Result<u32, Unknown> {
-    by_name.or_else(|| text.parse().ok().filter(|id| *id != u32::MAX)).ok_or(Unknown(kind))
-}
-
-pub fn parse_user(text: &str) -> Result<Account, Unknown> {
+pub fn parse_user(text: &str) -> Result<Account, AccountError> {
     parse_uid(text).map(Account::User)
 }
 
-pub fn parse_uid(text: &str) -> Result<u32, Unknown> {
-    let by_name = User::from_name(text).ok().flatten().map(|user| user.uid.as_raw());
-    id_of(text, by_name, "user")
+pub fn parse_uid(text: &str) -> Result<u32, AccountError> {
+    accounts::uid(text)
 }
 
-pub fn parse_group(text: &str) -> Result<Account, Unknown> {
-    let by_name = Group::from_name(text).ok().flatten().map(|group| group.gid.as_raw());
-    id_of(text, by_name, "group").map(Account::Group)
+pub fn parse_group(text: &str) -> Result<Account, AccountError> {
+    accounts::gid(text).map(Account::Group)
 }
 
 /// The name, or else the number.
 pub fn user_name(uid: u32) -> String {
-    User::from_uid(uid.into()).ok().flatten().map_or_else(|| uid.to_string(), |user| user.name)
+    cached(Account::User(uid), || accounts::user_name(uid).unwrap_or_else(|| uid.to_string()))
 }
 
 /// The name, or else the number.
 pub fn group_name(gid: u32) -> String {
-    Group::from_gid(gid.into()).ok().flatten().map_or_else(|| gid.to_string(), |group| group.name)
+    cached(Account::Group(gid), || accounts::group_name(gid).unwrap_or_else(|| gid.to_string()))
+}
+
+fn cached(account: Account, look_up: impl FnOnce() -> String) -> String {
+    let mut names = NAMES.lock();
+    if names.len() >= NAMES_MAX {
+        names.clear();
+    }
+    names.entry(account).or_insert_with(look_up).clone()
 }
 
 #[cfg(test)]

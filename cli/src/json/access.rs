@@ -1,7 +1,8 @@
-//! JSON of identities, credentials and join tokens.
+//! JSON of users, identities, credentials and join tokens.
 
 use super::values::{Name, Time};
-use dfs_client::v1::{self, Cred};
+use dfs_client::users;
+use dfs_client::v1::{self, Cred, IdentityRow};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -30,8 +31,126 @@ pub struct Identity {
     pub revoked: Option<Time>,
 }
 
-/// A user with its groups.
+impl Identity {
+    pub fn new(row: &IdentityRow, now_ms: u64) -> Self {
+        Self {
+            name: row.name.clone(),
+            role: row.role().name(),
+            state: match row.revoked_ms {
+                0 if row.is_active(now_ms) => "active",
+                0 => "expired",
+                _ => "revoked",
+            },
+            path: Name::new(if row.root == 0 { b"/" } else { &row.path }),
+            read_only: row.read_only,
+            root_squash: row.root_squash,
+            user: row.user.as_ref().map(User::from),
+            created: Time::if_set(row.created_ms),
+            expires: Time::if_set(row.expires_ms),
+            revoked: Time::if_set(row.revoked_ms),
+        }
+    }
+}
+
+/// What `dfs access import` reads. It has no secrets.
+#[derive(Deserialize, Serialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct IdentityFile {
+    /// One for each name.
+    pub identities: Vec<ExportedIdentity>,
+}
+
+/// The rule of a user or a machine.
+#[derive(Deserialize, Serialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ExportedIdentity {
+    /// Its name.
+    pub name: String,
+    /// `user` or `machine`.
+    pub role: String,
+    /// The directory that it sees as `/`.
+    pub path: Name,
+    /// Whether its changes are refused.
+    pub read_only: bool,
+    /// Whether user and group 0 are mapped to nobody.
+    pub root_squash: bool,
+    /// The user that all its requests run as, if any.
+    pub user: Option<User>,
+    /// When it ends, in UTC as in RFC 3339. Null: never.
+    pub expires: Option<String>,
+    /// When it was revoked, if it was.
+    pub revoked: Option<String>,
+}
+
+/// What an import does with one identity.
 #[derive(Serialize, JsonSchema)]
+pub struct Imported {
+    /// Its name.
+    pub name: String,
+    /// `create`, `change`, `revoke` or `none`.
+    pub action: &'static str,
+    /// The file that was written, if any.
+    pub credential: Option<String>,
+}
+
+/// A user's home and identity.
+#[derive(Serialize, JsonSchema)]
+pub struct Person {
+    /// The name of both.
+    pub name: String,
+    /// The numbers of its identity, or without one those of its home.
+    #[serde(flatten)]
+    pub user: User,
+    /// The teams among its groups.
+    pub teams: Vec<String>,
+    /// The home's path.
+    pub home: String,
+    /// The bytes in the home.
+    pub used_bytes: u64,
+    /// Their limit, if any.
+    pub quota_bytes: Option<u64>,
+    /// Whether it has an active identity.
+    pub identity: bool,
+}
+
+impl From<&users::User> for Person {
+    fn from(user: &users::User) -> Self {
+        Self {
+            name: user.name.clone(),
+            user: User::from(&user.cred),
+            teams: user.teams.clone(),
+            home: user.home.clone(),
+            used_bytes: user.used_bytes,
+            quota_bytes: user.quota,
+            identity: user.has_identity,
+        }
+    }
+}
+
+/// The user that was added.
+#[derive(Serialize, JsonSchema)]
+pub struct AddedUser {
+    /// The user as it is now.
+    #[serde(flatten)]
+    pub person: Person,
+    /// The file that was written. Null: it had an identity already, or gets none.
+    pub credential: Option<String>,
+}
+
+/// The user that was removed.
+#[derive(Serialize, JsonSchema)]
+pub struct RemovedUser {
+    /// Its name.
+    pub name: String,
+    /// False if it had been removed before.
+    pub removed: bool,
+    /// The home, which stays. Null: it has none.
+    pub home: Option<String>,
+}
+
+/// A user with its groups.
+#[derive(Deserialize, Serialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
 pub struct User {
     /// The user.
     pub uid: u32,

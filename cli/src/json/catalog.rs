@@ -16,6 +16,8 @@ type Describe = fn(&mut SchemaGenerator) -> Printed;
 /// A flag that changes the type has an entry of its own.
 const COMMANDS: &[(&str, Describe)] = &[
     ("access create", one::<NewIdentity>),
+    ("access export", one::<IdentityFile>),
+    ("access import", one::<Vec<Imported>>),
     ("access key", one::<AccessKey>),
     ("access lock", one::<LockGrant>),
     ("access ls", one::<Vec<Identity>>),
@@ -23,6 +25,7 @@ const COMMANDS: &[(&str, Describe)] = &[
     ("access retire-ca", one::<Authorities>),
     ("access revoke", one::<Revoked>),
     ("access rotate-ca", one::<Authorities>),
+    ("access set", one::<Identity>),
     ("alerts", one::<Vec<Alert>>),
     ("alerts clear", one::<AlertCleared>),
     ("append", one::<Appended>),
@@ -119,6 +122,9 @@ const COMMANDS: &[(&str, Describe)] = &[
     ("trash ls", one::<Vec<TrashEntry>>),
     ("trash restore", one::<Restored>),
     ("tree", one::<Tree>),
+    ("user add", one::<AddedUser>),
+    ("user ls", one::<Vec<Person>>),
+    ("user rm", one::<RemovedUser>),
     ("versions cat", |_| Printed::Contents),
     ("versions ls", one::<Vec<Version>>),
     ("versions restore", one::<RestoredVersion>),

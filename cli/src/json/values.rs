@@ -3,10 +3,10 @@
 use crate::format;
 use dfs_client::v1::Timestamp;
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 /// A file name or path. It is a string, or an array of its bytes if it is not valid UTF-8.
-#[derive(Serialize, JsonSchema)]
+#[derive(Deserialize, Serialize, JsonSchema)]
 #[serde(untagged)]
 pub enum Name {
     Text(String),
@@ -16,6 +16,13 @@ pub enum Name {
 impl Name {
     pub fn new(bytes: &[u8]) -> Self {
         String::from_utf8(bytes.to_vec()).map_or_else(|error| Self::Bytes(error.into_bytes()), Self::Text)
+    }
+
+    pub fn as_bytes(&self) -> &[u8] {
+        match self {
+            Self::Text(text) => text.as_bytes(),
+            Self::Bytes(bytes) => bytes,
+        }
     }
 }
 

@@ -6,12 +6,12 @@ use crate::context::Context;
 use crate::each::Each;
 use crate::error::About;
 use crate::file_access::{Last, Listing, Remote, join};
+use crate::format::accounts::{group_name, user_name};
 use crate::output::table;
 use crate::{Result, arguments, format, json};
 use dfs_client::InodeNo;
 use dfs_client::v1::{Attr, Kind};
 use sorted::Sorter;
-use std::collections::HashMap;
 use std::ffi::OsString;
 use std::io::IsTerminal;
 
@@ -51,7 +51,7 @@ struct Row {
 pub async fn run(context: &Context, args: Args) -> Result {
     context
         .with_remote(async |remote| {
-            let listing = Lister { context, remote, args: &args, owner_names: OwnerNames::load() };
+            let listing = Lister { context, remote, args: &args };
             let paths = remote.paths_or_working_dir(&args.paths).await?;
             let has_headings = args.recursive || paths.len() > 1;
             let mut each = Each::new();
@@ -76,7 +76,6 @@ struct Lister<'a> {
     context: &'a Context,
     remote: &'a Remote,
     args: &'a Args,
-    owner_names: OwnerNames,
 }
 
 impl Lister<'_> {
@@ -202,44 +201,12 @@ impl Lister<'_> {
         vec![
             format::mode(attr),
             attr.nlink.to_string(),
-            self.owner_names.user(attr.uid),
-            self.owner_names.group(attr.gid),
+            user_name(attr.uid),
+            group_name(attr.gid),
             size,
             format::local_time(attr.mtime),
             name,
         ]
-    }
-}
-
-/// The names of users and groups on this machine.
-struct OwnerNames {
-    users: HashMap<u32, String>,
-    groups: HashMap<u32, String>,
-}
-
-impl OwnerNames {
-    fn load() -> Self {
-        Self { users: Self::table("/etc/passwd"), groups: Self::table("/etc/group") }
-    }
-
-    /// passwd(5) and group(5) both have the name first and the number third. Without them numbers are shown.
-    fn table(path: &str) -> HashMap<u32, String> {
-        let text = std::fs::read_to_string(path).unwrap_or_default();
-        text.lines()
-            .filter_map(|line| {
-                let mut fields = line.split(':');
-                let name = fields.next()?;
-                Some((fields.nth(1)?.parse().ok()?, name.to_owned()))
-            })
-            .collect()
-    }
-
-    fn user(&self, uid: u32) -> String {
-        self.users.get(&uid).cloned().unwrap_or_else(|| uid.to_string())
-    }
-
-    fn group(&self, gid: u32) -> String {
-        self.groups.get(&gid).cloned().unwrap_or_else(|| gid.to_string())
     }
 }
 

@@ -1,14 +1,22 @@
 //! `dfs access`: identities, their credentials, and the certificate authority.
 
+mod export;
+mod import;
+mod import_plan;
+mod set;
+
 use crate::context::Context;
 use crate::error::{About, CliError, print_error};
 use crate::file_access::Last;
+use crate::format::accounts::{group_name, user_name};
 use crate::output::table;
 use crate::typed_path::Needs;
 use crate::{Result, arguments, format, json};
 use dfs_admin::{Client, Policy};
+use dfs_client::users::accounts;
 use dfs_client::v1::change_authority_request::Change;
 use dfs_client::v1::{self, Cred, IdentityRow, Role};
+use dfs_client::{Admin, FileSystem};
 use dfs_proto::access::check_name;
 use dfs_proto::units::parse_bytes;
 use dfs_transport::tls::Credential;
@@ -31,8 +39,18 @@ pub enum Command {
     /// Create an identity and write its credential. By default it is a machine, which is trusted to name its
     /// users
     Create(Create),
+    /// Change the directory or the groups of an identity. Its credentials stay valid, and running clients follow
+    Set(set::Args),
     /// List the identities
     Ls,
+    /// Print the users' and machines' identities as JSON, without secrets
+    Export {
+        /// Only these
+        #[arg(value_name = "NAME", value_parser = check_name)]
+        names: Vec<String>,
+    },
+    /// Create the identities of another cluster's export, each with a new credential
+    Import(import::Args),
     /// Print an identity's access key and secret key, for S3, WebDAV and the console
     Key {
         /// The identity's name (default: that of the credential). Another identity's keys need the admin role
@@ -74,8 +92,8 @@ pub struct Create {
     /// Refuse all changes, except the snapshots of a mirror
     #[arg(long)]
     read_only: bool,
-    /// Run all its requests as this user; further groups may follow, as in 1000:1000,27
-    #[arg(long, value_name = "UID:GID", value_parser = parse_user)]
+    /// Run all its requests as this user: a name of this machine with its groups, or as in ann:staff,27
+    #[arg(long, value_name = "USER[:GROUP,…]", value_parser = accounts::cred)]
     user: Option<Cred>,
     /// Map user and group 0 to nobody
     #[arg(long)]
@@ -111,20 +129,13 @@ pub struct Lock {
     off: bool,
 }
 
-fn parse_user(text: &str) -> Result<Cred, &'static str> {
-    let id = |text: &str| text.trim().parse().ok().filter(|id| *id != u32::MAX);
-    let parse = || {
-        let (uid, groups) = text.split_once(':')?;
-        let mut groups: Vec<u32> = groups.split(',').map(id).collect::<Option<_>>()?;
-        Some(Cred { uid: id(uid)?, gid: groups.remove(0), groups })
-    };
-    parse().ok_or("expected a user and a group by number, as in 1000:1000")
-}
-
 pub async fn run(context: &Context, command: Command) -> Result {
     match command {
         Command::Create(args) => create(context, args).await,
+        Command::Set(args) => set::run(context, args).await,
         Command::Ls => list(context).await,
+        Command::Export { names } => export::run(context, &names).await,
+        Command::Import(args) => import::run(context, args).await,
         Command::Key { name, replace } => {
             let v1::AccessKey { access_key, secret_key } = fetch_key(context, name, replace).await?;
             if context.output.json {
@@ -179,6 +190,36 @@ async fn fetch_key(context: &Context, name: Option<String>, replace: bool) -> Re
     }
 }
 
+/// Runs `work` as the cluster's root, with the admin credential.
+async fn with_admin<T>(
+    context: &Context,
+    work: impl AsyncFnOnce(FileSystem, Admin) -> Result<T>,
+) -> Result<T> {
+    super::user::as_admin(context, async |fs, admin| {
+        work(fs, admin.ok_or_else(|| CliError::Usage(NO_CREDENTIAL.to_owned()))?).await
+    })
+    .await
+}
+
+/// The inode and the absolute path of `--path`.
+async fn find_root(context: &Context, path: OsString) -> Result<(u64, Vec<u8>)> {
+    let path = path.into_vec();
+    // An empty shell variable must not grant the whole cluster.
+    if path.is_empty() {
+        return Err(CliError::Usage("--path is empty".to_owned()));
+    }
+
+    let (path, (place, attr)) = context
+        .with_remote(async |remote| {
+            Ok((remote.absolute(&path, Needs::Entry).await?, remote.existing(&path, Last::Follow).await?))
+        })
+        .await?;
+    if !place.is_dir() {
+        return Err(CliError::failed(place.shown(), "Not a directory"));
+    }
+    Ok((attr.ino, path))
+}
+
 async fn create(context: &Context, args: Create) -> Result {
     let Create { name, path, read_only, user, root_squash, admin, expires, out } = args;
     let file = PrivateFile::create(&out).about(out.display())?;
@@ -197,21 +238,9 @@ async fn create(context: &Context, args: Create) -> Result {
         ..IdentityRow::default()
     };
 
-    if let Some(path) = path.map(OsString::into_vec) {
-        // An empty shell variable must not grant the whole cluster.
-        if path.is_empty() {
-            return Err(CliError::Usage("--path is empty".to_owned()));
-        }
-
-        let (path, (place, attr)) = context
-            .with_remote(async |remote| {
-                Ok((remote.absolute(&path, Needs::Entry).await?, remote.existing(&path, Last::Follow).await?))
-            })
-            .await?;
-        if !place.is_dir() {
-            return Err(CliError::failed(place.shown(), "Not a directory"));
-        }
-        identity.root = attr.ino;
+    if let Some(path) = path {
+        let (root, path) = find_root(context, path).await?;
+        identity.root = root;
         identity.path = path.into();
     }
 
@@ -273,48 +302,36 @@ async fn list(context: &Context) -> Result {
         context.admin()?.call(v1::ListIdentitiesRequest {}).await?;
     identities.sort_by_key(|row| (row.name.clone(), row.created_ms));
 
-    let state = |row: &IdentityRow| match row.revoked_ms {
-        0 if row.is_active(now_ms) => "active",
-        0 => "expired",
-        _ => "revoked",
-    };
-
-    let path = |row: &IdentityRow| if row.root == 0 { "/".into() } else { row.path.clone() };
+    let identities: Vec<_> = identities.iter().map(|row| (row, json::Identity::new(row, now_ms))).collect();
     if context.output.json {
-        let object = |row: &IdentityRow| json::Identity {
-            name: row.name.clone(),
-            role: row.role().name(),
-            state: state(row),
-            path: json::Name::new(&path(row)),
-            read_only: row.read_only,
-            root_squash: row.root_squash,
-            user: row.user.as_ref().map(json::User::from),
-            created: json::Time::if_set(row.created_ms),
-            expires: json::Time::if_set(row.expires_ms),
-            revoked: json::Time::if_set(row.revoked_ms),
-        };
-        return context.output.value(&identities.iter().map(object).collect::<Vec<_>>());
+        return context.output.value(&identities.iter().map(|(_, identity)| identity).collect::<Vec<_>>());
     }
 
-    let cells = |row: &IdentityRow| {
-        let user = row.user.as_ref().map(|user| format!("user={}:{}", user.uid, user.gid));
+    let cells = |(row, identity): &(&IdentityRow, json::Identity)| {
+        let user = row.user.as_ref().map(|user| format!("user={}", describe_user(user)));
         let limits =
-            [user.as_deref(), row.read_only.then_some("read-only"), row.root_squash.then_some("root-squash")];
+            [row.read_only.then_some("read-only"), row.root_squash.then_some("root-squash"), user.as_deref()];
         let limits: Vec<_> = limits.into_iter().flatten().collect();
         let expires = format::utc_time_if_set(row.expires_ms).unwrap_or_else(|| "never".to_owned());
 
         vec![
             row.name.clone(),
-            row.role().name().to_owned(),
-            state(row).to_owned(),
+            identity.role.to_owned(),
+            identity.state.to_owned(),
             expires,
-            format::name(&path(row)),
+            format::name(identity.path.as_bytes()),
             limits.join(","),
         ]
     };
 
     let rows: Vec<_> = identities.iter().map(cells).collect();
     context.output.text(&table(&["NAME", "ROLE", "STATE", "EXPIRES", "PATH", "LIMITS"], &rows))
+}
+
+/// As `--user` takes it.
+fn describe_user(user: &Cred) -> String {
+    let groups: Vec<_> = user.all_groups().map(group_name).collect();
+    format!("{}:{}", user_name(user.uid), groups.join(","))
 }
 
 /// One for each credential that commands use here, beginning with that for administration.
