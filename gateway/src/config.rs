@@ -2,6 +2,7 @@
 
 use crate::certificate::{Certificate, Unusable};
 use crate::http::proxy::TrustedProxies;
+use dfs_client::users::accounts::{self, AccountError};
 use dfs_client::v1::Role;
 use dfs_client::{ClientConfig, Cred};
 use dfs_env::Env;
@@ -85,7 +86,9 @@ pub struct Config {
     tls_certificate: Option<PathBuf>,
     tls_key: Option<PathBuf>,
     plain_http: bool,
+    #[serde(deserialize_with = "user")]
     uid: u32,
+    #[serde(deserialize_with = "group")]
     gid: u32,
     pub(crate) upload_expiry_s: u64,
     pub(crate) lifecycle_day_s: u64,
@@ -290,6 +293,31 @@ fn words<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Vec<String
     Ok(items.filter(|item| !item.is_empty()).map(str::to_owned).collect())
 }
 
+#[derive(serde::Deserialize)]
+#[serde(untagged, expecting = "expected a name or a number")]
+enum Account {
+    Number(u32),
+    Name(String),
+}
+
+fn account<'de, D: serde::Deserializer<'de>>(
+    deserializer: D,
+    look_up: fn(&str) -> Result<u32, AccountError>,
+) -> Result<u32, D::Error> {
+    match serde::Deserialize::deserialize(deserializer)? {
+        Account::Number(id) => Ok(id),
+        Account::Name(name) => look_up(&name).map_err(serde::de::Error::custom),
+    }
+}
+
+fn user<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error> {
+    account(deserializer, accounts::uid)
+}
+
+fn group<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error> {
+    account(deserializer, accounts::gid)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -307,6 +335,12 @@ mod tests {
 
         let invalid = parse("s3 = 'host:http'").complete_addresses();
         assert!(matches!(invalid, Err(ConfigError::Address { setting: "s3", .. })));
+    }
+
+    #[test]
+    fn a_user_is_a_name_or_a_number() {
+        assert_eq!(parse("uid = 7\ngid = 'root'").user(), Cred { uid: 7, gid: 0, groups: Vec::new() });
+        assert!(Overrides::default().parse::<Config>("uid = 'no such user'").is_err());
     }
 
     #[test]

@@ -1,8 +1,8 @@
 //! Properties of the console's parsers.
 
-use super::access::identities;
 use super::{CSRF_HEADER, check_origin, content, session};
 use crate::http::{Parameters, testing};
+use dfs_client::users::accounts;
 
 const FILE_SIZE: u64 = 10;
 
@@ -24,7 +24,7 @@ pub fn console_request(input: &[u8]) {
         assert!(range.start < range.end && range.end <= FILE_SIZE);
     }
 
-    if let Some(user) = identities::parse_user(Parameters::of_query(request.uri()).text("user")) {
-        assert_eq!(identities::parse_user(&format!("{}:{}", user.uid, user.gid)), Some(user));
+    if let Ok(user) = accounts::cred(Parameters::of_query(request.uri()).text("user")) {
+        assert_eq!(accounts::cred(&accounts::describe(&user)), Ok(user));
     }
 }

@@ -28,6 +28,8 @@ pub fn routes(api: Api) -> Api {
         .section("Identities")
         .get("/api/identities", "Lists all identities.", identities::list)
         .post("/api/create-identity", "Creates an identity, and prepares its folder.", identities::create)
+        .post("/api/add-user", "Makes a private home, its quota and an identity.", identities::add_user)
+        .post("/api/change-identity", "Changes an identity's folder or groups.", identities::change)
         .post("/api/access-key", "Shows an identity's keys.", identities::show_keys)
         .post("/api/revoke", "Revokes an identity for good.", identities::revoke)
 }

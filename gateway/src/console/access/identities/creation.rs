@@ -6,15 +6,15 @@
 
 use super::folder::{Folder, Report};
 use crate::console::messages::{Form, Json, Reply};
-use crate::console::request::{Seconds, Value, request};
+use crate::console::request::{Seconds, request};
 use crate::console::user::User;
 use crate::http::{Failure, Field, explain};
 use crate::now_ms;
+use dfs_client::users::accounts;
 use dfs_client::v1::{AccessKey, IdentityRow, Role};
-use dfs_client::{Admin, Cred, Inode};
+use dfs_client::{Admin, Inode};
 use dfs_proto::access::check_name;
 use hyper::StatusCode;
-use s3s::StdError;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -24,8 +24,9 @@ request! {
         name: String,
         /// The folder to which it is confined. Unless it is read-only, a missing one is created.
         path: Vec<u8>,
-        /// `UID:GID`, which it acts as. By default it can act as any user, root included.
-        user: Field<Cred>,
+        /// The user that it acts as: `USER:GROUP,…` by numbers or by names of the gateway's machine, or such a
+        /// name alone for all its groups. By default it can act as any user, root included.
+        user: String,
         /// It may administer the cluster. This excludes all restrictions.
         admin: bool,
         /// It can change nothing.
@@ -35,24 +36,12 @@ request! {
     }
 }
 
-/// The highest number is no user or group.
-pub fn parse_user(text: &str) -> Option<Cred> {
-    let (uid, gid) = text.split_once(':')?;
-    let id = |text: &str| text.parse().ok().filter(|id| *id != u32::MAX);
-    Some(Cred { uid: id(uid)?, gid: id(gid)?, groups: Vec::new() })
-}
-
-impl Value for Cred {
-    fn parse(text: &str) -> Result<Self, StdError> {
-        Ok(parse_user(text).ok_or("expected UID:GID, as in 1000:1000")?)
-    }
-}
-
 impl CreateRequest {
-    /// The rule without its root, and the lifetime in milliseconds.
+    /// The rule without its root, and the lifetime in milliseconds. It may block.
     fn check(self) -> Result<(IdentityRow, u64), Failure> {
         let name = check_name(&self.name).map_err(|rule| Failure::bad_request(format!("name: {rule}")))?;
-        let user = self.user?;
+        let user = if self.user.is_empty() { None } else { Some(accounts::cred(&self.user)) };
+        let user = user.transpose().map_err(|error| Failure::bad_request(format!("user: {error}")))?;
         let is_restricted = user.is_some() || self.read_only || self.path.iter().any(|byte| *byte != b'/');
 
         let role = match (self.admin, &user) {
@@ -128,7 +117,7 @@ async fn undo(failure: Failure, folder: &mut Folder, name: &str) -> Failure {
 
 pub async fn create(user: User, Form(request): Form<CreateRequest>) -> Reply<NewIdentity> {
     let admin = user.admin()?;
-    let (rule, lifetime_ms) = request.check()?;
+    let (rule, lifetime_ms) = super::look_up(|| request.check()).await?;
     let name = &rule.name;
 
     let mut others = admin.identities().await?;
@@ -173,7 +162,8 @@ mod tests {
     fn a_mistyped_user_does_not_make_an_identity_that_acts_as_anyone() {
         assert_eq!(check("user="), Some((Role::Machine, 0)));
         assert_eq!(check("user=1:2"), Some((Role::User, 0)));
-        for user in ["1", "1:", "1:2:3", "-1:0", "4294967296:0", "1:4294967295"] {
+        assert_eq!(check("user=root"), Some((Role::User, 0)));
+        for user in ["no+such+user", "1", "1:", "1:2:3", "-1:0", "4294967296:0", "1:4294967295"] {
             assert_eq!(check(&format!("user={user}")), None, "{user}");
         }
     }

@@ -4,24 +4,10 @@
 use crate::console::messages::text;
 use crate::files::{self, found};
 use crate::http::{Failure, explain};
+use dfs_client::users::{HOME_MODE, reason_to_keep};
 use dfs_client::v1::SetAttr;
 use dfs_client::{Cred, ErrorCode, FileSystem, FsResult, Inode, InodeNo, TEMPORARY_PREFIX};
 use dfs_proto::posix::acl;
-
-const HOME_MODE: u32 = 0o700;
-
-/// Why a folder keeps its owner.
-#[derive(Debug, thiserror::Error)]
-enum Kept {
-    #[error("it is the top folder of the whole cluster")]
-    Top,
-    #[error("the identity {0} is confined to it too")]
-    Shared(String),
-    #[error("it belongs to user {0}")]
-    Owned(u32),
-    #[error("it has files or snapshots")]
-    InUse,
-}
 
 pub struct Folder {
     /// As root.
@@ -102,21 +88,6 @@ impl Folder {
         }
     }
 
-    async fn reason_to_keep(&self, dir: &Inode, neighbour: Option<&str>) -> FsResult<Option<Kept>> {
-        let attr = dir.attr();
-        Ok(if attr.ino == InodeNo::ROOT.get() {
-            Some(Kept::Top)
-        } else if let Some(name) = neighbour {
-            Some(Kept::Shared(name.to_owned()))
-        } else if ![0, self.admin_uid].contains(&attr.uid) {
-            Some(Kept::Owned(attr.uid))
-        } else if attr.has_snapshots || !dir.entries(0).await?.entries.is_empty() {
-            Some(Kept::InUse)
-        } else {
-            None
-        })
-    }
-
     /// Lets `user` upload if that takes nothing from anybody. `neighbour`: another identity with this folder.
     pub async fn hand_over(&self, dir: &Inode, user: &Cred, neighbour: Option<&str>, report: &mut Report) {
         let shown = text(&self.path);
@@ -127,7 +98,7 @@ impl Folder {
             if !is_new_for_user && self.admits_uploads(dir, user).await? {
                 return Ok(None);
             }
-            if let Some(reason) = self.reason_to_keep(dir, neighbour).await? {
+            if let Some(reason) = reason_to_keep(dir, self.admin_uid, neighbour).await? {
                 return Ok(Some(format!("The folder was left as it is, because {reason}.")));
             }
 

@@ -1,12 +1,14 @@
 //! Identities and their keys, for admins.
 
+mod change;
 mod creation;
 mod dependents;
 mod folder;
+mod users;
 
+pub use change::change;
 pub use creation::create;
-#[cfg(any(test, fuzzing))]
-pub use creation::parse_user;
+pub use users::add_user;
 
 use crate::config::Config;
 use crate::console::messages::{Form, Json, Reply, text};
@@ -16,7 +18,8 @@ use crate::http::{Failure, Refusal};
 use crate::tenants::Caller;
 use axum::Extension;
 use dependents::Dependents;
-use dfs_client::v1::AccessKey;
+use dfs_client::users::accounts;
+use dfs_client::v1::{AccessKey, Cred};
 use hyper::StatusCode;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -39,6 +42,8 @@ pub struct Identity {
     expires: u64,
     /// The `UID:GID` that it acts as.
     user: Option<String>,
+    /// The same with all its groups, by the names of the gateway's machine where it has them.
+    user_names: Option<String>,
     /// It was revoked.
     revoked: bool,
     /// It is neither revoked nor expired.
@@ -47,6 +52,11 @@ pub struct Identity {
     mount_credential: bool,
     /// What its revocation would break. `/api/revoke` then needs `confirm`.
     warning: Option<&'static str>,
+}
+
+/// The user database may have to ask a server.
+async fn look_up<T: Send + 'static>(lookup: impl FnOnce() -> T + Send + 'static) -> T {
+    tokio::task::spawn_blocking(lookup).await.expect("a lookup does not panic")
 }
 
 /// The identities of nodes come last.
@@ -66,13 +76,18 @@ async fn describe_all(user: &User, config: &Config) -> Result<Vec<Identity>, Fai
         now_ms: user.fs.now().millis(),
     };
 
-    let identities = rows.iter().map(|row| Identity {
+    let users: Vec<Option<Cred>> = rows.iter().map(|row| row.user.clone()).collect();
+    let describe = |user: Option<Cred>| user.as_ref().map(accounts::describe);
+    let names: Vec<_> = look_up(move || users.into_iter().map(describe).collect()).await;
+
+    let identities = rows.iter().zip(names).map(|(row, user_names)| Identity {
         name: row.name.clone(),
         role: row.role().name(),
         path: text(&row.path),
         read_only: row.read_only,
         expires: row.expires_ms,
         user: row.user.as_ref().map(|user| format!("{}:{}", user.uid, user.gid)),
+        user_names,
         revoked: row.revoked_ms != 0,
         active: row.is_active(dependents.now_ms),
         mount_credential: mounts.contains(&row.id),
