@@ -1,7 +1,7 @@
 //! The credential file of a new identity, written so that an interrupted command loses nothing.
 //!
-//! The private key goes to `FILE.pending` before the leader is asked. The leader answers a repeat with the same
-//! key as it did the first request.
+//! The private key goes to `FILE.pending` before the leader is asked. The leader answers a repeat with the
+//! same key as it did the first request.
 
 use crate::Result;
 use crate::error::{About, CliError};

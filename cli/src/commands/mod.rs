@@ -1,6 +1,7 @@
 //! The command line of `dfs`, and the dispatch to one module for each subcommand.
 
 mod access;
+mod admin_session;
 mod alerts;
 mod append;
 mod attributes;

@@ -1,16 +1,14 @@
 //! `dfs user`: adds, lists and removes users.
 
+use super::admin_session::as_admin;
 use super::credential_file::CredentialFile;
 use crate::context::Context;
-use crate::error::{About, CliError, print_error, reason};
-use crate::file_access::Remote;
+use crate::error::{CliError, print_error, reason};
 use crate::format::accounts::{group_name, parse_uid};
 use crate::output::table;
 use crate::{Result, format, json};
 use dfs_client::users::{Layout, NewUser, User, UserError, Users};
-use dfs_client::{Admin, Cred, FileSystem, InodeNo};
 use dfs_proto::units::parse_bytes;
-use dfs_transport::tls::MutualTls;
 use std::path::PathBuf;
 
 #[derive(clap::Subcommand, Debug)]
@@ -89,34 +87,6 @@ impl From<UserError> for CliError {
     }
 }
 
-/// Runs `work` as the cluster's root, and with the admin credential if there is a credential.
-pub async fn as_admin<T>(
-    context: &Context,
-    work: impl AsyncFnOnce(FileSystem, Option<Admin>) -> Result<T>,
-) -> Result<T> {
-    let config = context.admin_config()?;
-    let admin = match MutualTls::of(&context.network()?) {
-        Some(_) => Some(Admin::new(config.clone()).about("the credential")?),
-        None => None,
-    };
-
-    let remote = Remote::connect(context.env.clone(), config).await?;
-    let checked = async {
-        let operator = remote.client.getattr(InodeNo::ROOT).await.about("/")?.uid;
-        if admin.is_none() && ![0, operator].contains(&remote.cred.uid) {
-            let line = "this needs an admin credential, or root or the owner of the cluster's /";
-            return Err(CliError::Failed(line.to_owned()));
-        }
-        work(remote.fs().as_user(Cred::default()), admin).await
-    };
-
-    let result = checked.await;
-    let closed = remote.close().await;
-    let value = result?;
-    closed?;
-    Ok(value)
-}
-
 pub async fn run(context: &Context, command: Command) -> Result {
     let (Command::Add(Add { places, .. }) | Command::Ls(places) | Command::Rm { places, .. }) = &command;
     let layout = places.layout();
@@ -143,7 +113,7 @@ async fn add(context: &Context, users: &Users, args: Add) -> Result {
     let new = NewUser { name, uid, groups: group, teams: team, quota, confine, force };
     let added = match users.add(new, key).await {
         Ok(added) => added,
-        Err(UserError::Cluster(error)) => {
+        Err(UserError::Incomplete(error)) => {
             return Err(CliError::Failed(format!("{}; a repeat of the command continues", reason(&error))));
         }
         Err(refusal) => {

@@ -2,6 +2,7 @@
 
 use dfs_client::users::accounts::{self, AccountError};
 use dfs_proto::quota::Account;
+use dfs_proto::v1::Cred;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
@@ -29,6 +30,12 @@ pub fn user_name(uid: u32) -> String {
 /// The name, or else the number.
 pub fn group_name(gid: u32) -> String {
     cached(Account::Group(gid), || accounts::group_name(gid).unwrap_or_else(|| gid.to_string()))
+}
+
+/// As `--user` takes it.
+pub fn describe_user(user: &Cred) -> String {
+    let groups: Vec<_> = user.all_groups().map(group_name).collect();
+    format!("{}:{}", user_name(user.uid), groups.join(","))
 }
 
 fn cached(account: Account, look_up: impl FnOnce() -> String) -> String {

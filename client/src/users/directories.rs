@@ -1,7 +1,7 @@
 //! Homes and the directories of teams.
 //!
-//! Each is created empty and closed, as root's, and gets its owner or group last. Such a directory is nobody's,
-//! so a repeat after an interruption takes it up.
+//! Each is created empty and closed, as root's, and gets its owner or group last. Such a directory is
+//! nobody's, so a repeat after an interruption takes it up.
 
 use crate::{FileSystem, Inode};
 use bytes::Bytes;

@@ -5,7 +5,7 @@ use super::directories::Kept;
 use dfs_proto::FsError;
 use dfs_proto::access::{GROUPS_MAX, NAME_MAX};
 
-/// Only [`UserError::Cluster`] can come after a change, which a repeat completes.
+/// Of the errors of an addition, only [`UserError::Incomplete`] comes after a change.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "the messages describe the variants")]
@@ -37,6 +37,8 @@ pub enum UserError {
     NotFound(String),
     #[error(transparent)]
     Cluster(#[from] FsError),
+    #[error("{0}; a repeat continues")]
+    Incomplete(FsError),
 }
 
 impl UserError {

@@ -1,11 +1,11 @@
 //! Users: a private home, its quota and an identity in one step, for `dfs user` and the console.
 //!
-//! The cluster has no table of users. A user is a directory in [`Layout::homes`] that is marked with its name,
-//! and the identity of that name. A team is a group with a directory in [`Layout::teams`].
+//! The cluster has no table of users. A user is a directory in [`Layout::homes`] that is marked with its
+//! name, and the identity of that name. A team is a group with a directory in [`Layout::teams`].
 //!
-//! [`Users::add`] checks everything first (`plan.rs`), and then makes the teams' directories, the home and the
-//! identity, in this order. Each step recognises its own result, so a repeat completes an interrupted call. A
-//! lock on the root directory keeps two calls from choosing the same number.
+//! [`Users::add`] checks everything first (`plan.rs`), and then makes the teams' directories, the home and
+//! the identity, in this order. Each step recognises its own result, so a repeat completes an interrupted
+//! call. A lock on the root directory keeps two calls from choosing the same number.
 
 pub mod accounts;
 mod directories;
@@ -19,7 +19,7 @@ use crate::{Admin, FileSystem, Inode};
 use accounts::AccountError;
 use dfs_proto::FsResult;
 use dfs_proto::access::{check_name, id_of_key};
-use dfs_proto::v1::{ChangeIdentityRequest, Cred, IdentityRow, Role};
+use dfs_proto::v1::{ChangeIdentityRequest, Cred, ErrorCode, IdentityRow, Role};
 use dfs_transport::tls::credential::PrivateKey;
 use futures::{StreamExt, TryStreamExt};
 use plan::{Place, Plan, Survey};
@@ -60,7 +60,8 @@ pub struct NewUser {
     pub name: String,
     /// By default that of the name on this machine, or else a free one.
     pub uid: Option<u32>,
-    /// Names or numbers, besides those of the name on this machine. Without those, the first is the primary one.
+    /// Names or numbers, besides those of the name on this machine. Without those, the first is the primary
+    /// one.
     pub groups: Vec<String>,
     /// Further groups, each with a shared directory. One that this machine does not know gets a free number.
     pub teams: Vec<String>,
@@ -127,6 +128,10 @@ fn check_user_name(name: &str) -> Result<(), UserError> {
     Ok(())
 }
 
+fn teams_of(user: &Cred, teams: &BTreeMap<u32, String>) -> Vec<String> {
+    user.all_groups().filter_map(|gid| teams.get(&gid).cloned()).collect()
+}
+
 async fn blocking<T: Send + 'static>(lookup: impl FnOnce() -> T + Send + 'static) -> T {
     tokio::task::spawn_blocking(lookup).await.expect("a lookup does not panic")
 }
@@ -173,8 +178,8 @@ impl Users {
         }
     }
 
-    /// Makes whatever the user lacks. For a user who exists, it sets the quota and adds groups. It runs to its
-    /// end even if its future is dropped.
+    /// Makes whatever the user lacks. For a user who exists, it sets the quota and adds groups. It runs to
+    /// its end even if its future is dropped.
     ///
     /// `key` is that of a new identity. A repeat with the same key returns the credential again.
     ///
@@ -193,6 +198,16 @@ impl Users {
         let mut survey = Survey::take(self).await?;
         let plan = survey.plan(&new).await?;
 
+        // The key of an identity that has ended can have no other.
+        let is_spent = |key: &PrivateKey| {
+            let id = id_of_key(key.public());
+            plan.identity.is_none() && survey.identities.iter().any(|row| row.id == id)
+        };
+        let key = key.filter(|key| !is_spent(key));
+        self.apply(&new, plan, key).await.map_err(UserError::Incomplete)
+    }
+
+    async fn apply(&self, new: &NewUser, plan: Plan, key: Option<PrivateKey>) -> FsResult<Added> {
         for (team, gid) in plan.teams.iter().filter(|(team, _)| !team.is_assigned) {
             directories::give_to_team(&self.open(team).await?, *gid).await?;
         }
@@ -207,16 +222,18 @@ impl Users {
         }
         self.fs.sync().await?;
 
-        // The key of an identity that has ended can have no other.
-        let is_spent = |key: &PrivateKey| {
-            let id = id_of_key(key.public());
-            plan.identity.is_none() && survey.identities.iter().any(|row| row.id == id)
-        };
+        // Nothing may fail after the credential is issued, because there is no other copy.
+        let user = self.describe(&new.name, &[], &BTreeMap::new()).await?.ok_or(ErrorCode::ErrorStale)?;
+        let teams = self.teams().await?;
         let root = if new.confine { home.attr().ino } else { 0 };
-        let credential = self.make_identity(&new.name, &plan, root, key.filter(|key| !is_spent(key))).await?;
+        let credential = self.make_identity(&new.name, &plan, root, key).await?;
 
-        let user = self.describe(&new.name, &self.identities().await?, &self.teams().await?).await?;
-        let user = user.ok_or(UserError::NotFound(new.name))?;
+        let user = User {
+            teams: teams_of(&plan.user, &teams),
+            cred: plan.user,
+            has_identity: self.admin.is_some(),
+            ..user
+        };
         Ok(Added { user, credential, warning: plan.warning })
     }
 
@@ -298,7 +315,7 @@ impl Users {
         let tree = directories::usage(&dir).await?;
         Ok(Some(User {
             name: name.to_owned(),
-            teams: cred.all_groups().filter_map(|gid| teams.get(&gid).cloned()).collect(),
+            teams: teams_of(&cred, teams),
             cred,
             home,
             used_bytes: tree.usage.unwrap_or_default().bytes,
@@ -321,8 +338,8 @@ impl Users {
         Ok(users.into_iter().flatten().collect())
     }
 
-    /// Revokes a user's identity, and takes the user off the list. The home keeps its files, owner and quota. A
-    /// repeat succeeds.
+    /// Revokes a user's identity, and takes the user off the list. The home keeps its files, owner and quota.
+    /// A repeat succeeds.
     ///
     /// # Errors
     /// There never was such a user, or the identity of that name is somebody else's.

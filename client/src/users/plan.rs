@@ -134,8 +134,8 @@ impl<'u> Survey<'u> {
 
     /// Refuses the uid of another person, and returns a warning if that is in doubt.
     ///
-    /// `is_vouched`: the machine gives this name this uid, so other identities and directories with it are the
-    /// same person's.
+    /// `is_vouched`: the machine gives this name this uid, so other identities and directories with it are
+    /// the same person's.
     async fn check_uid(&self, name: &str, uid: u32, is_vouched: bool) -> Result<Option<String>, UserError> {
         let taken = |holder| Err(UserError::UidTaken { uid, holder });
         for (other, _) in self.homes.iter().filter(|(_, home)| home.uid == uid) {

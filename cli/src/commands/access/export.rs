@@ -1,6 +1,6 @@
 //! `dfs access export`: prints the identities of people and their machines for another cluster.
 
-use super::with_admin;
+use crate::commands::admin_session::with_admin;
 use crate::context::Context;
 use crate::error::{About, CliError, print_error};
 use crate::{Result, format, json};

@@ -1,8 +1,8 @@
-//! `dfs access import`: gives this cluster the identities of an export. It checks all of them before it changes
-//! any, and a repeat continues an interrupted run.
+//! `dfs access import`: gives this cluster the identities of an export. It checks all of them before it
+//! changes any, and a repeat continues an interrupted run.
 
 use super::import_plan::{self, Action, Mapping};
-use super::with_admin;
+use crate::commands::admin_session::with_admin;
 use crate::commands::credential_file::CredentialFile;
 use crate::context::Context;
 use crate::error::{About, CliError, print_error};

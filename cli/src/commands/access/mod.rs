@@ -3,20 +3,19 @@
 mod export;
 mod import;
 mod import_plan;
+mod root;
 mod set;
 
+use super::admin_session::NO_CREDENTIAL;
 use crate::context::Context;
 use crate::error::{About, CliError, print_error};
-use crate::file_access::Last;
-use crate::format::accounts::{group_name, user_name};
+use crate::format::accounts::describe_user;
 use crate::output::table;
-use crate::typed_path::Needs;
 use crate::{Result, arguments, format, json};
 use dfs_admin::{Client, Policy};
 use dfs_client::users::accounts;
 use dfs_client::v1::change_authority_request::Change;
 use dfs_client::v1::{self, Cred, IdentityRow, Role};
-use dfs_client::{Admin, FileSystem};
 use dfs_proto::access::check_name;
 use dfs_proto::units::parse_bytes;
 use dfs_transport::tls::Credential;
@@ -24,22 +23,22 @@ use dfs_transport::tls::MutualTls;
 use dfs_transport::tls::credential::PrivateKey;
 use dfs_transport::tls::private_file::PrivateFile;
 use dfs_transport::tls::renewal::Renewer;
+use root::find_root;
 use std::ffi::OsString;
-use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
 /// How long another command waits for the renewal of its credential.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(3);
 const RETENTION_MAX_S: u64 = 200 * 366 * 86_400;
-const NO_CREDENTIAL: &str = "the credential is missing: give --credential FILE";
 
 #[derive(clap::Subcommand, Debug)]
 pub enum Command {
     /// Create an identity and write its credential. By default it is a machine, which is trusted to name its
     /// users
     Create(Create),
-    /// Change the directory or the groups of an identity. Its credentials stay valid, and running clients follow
+    /// Change the directory or the groups of an identity. Its credentials stay valid, and running clients
+    /// follow
     Set(set::Args),
     /// List the identities
     Ls,
@@ -190,36 +189,6 @@ async fn fetch_key(context: &Context, name: Option<String>, replace: bool) -> Re
     }
 }
 
-/// Runs `work` as the cluster's root, with the admin credential.
-async fn with_admin<T>(
-    context: &Context,
-    work: impl AsyncFnOnce(FileSystem, Admin) -> Result<T>,
-) -> Result<T> {
-    super::user::as_admin(context, async |fs, admin| {
-        work(fs, admin.ok_or_else(|| CliError::Usage(NO_CREDENTIAL.to_owned()))?).await
-    })
-    .await
-}
-
-/// The inode and the absolute path of `--path`.
-async fn find_root(context: &Context, path: OsString) -> Result<(u64, Vec<u8>)> {
-    let path = path.into_vec();
-    // An empty shell variable must not grant the whole cluster.
-    if path.is_empty() {
-        return Err(CliError::Usage("--path is empty".to_owned()));
-    }
-
-    let (path, (place, attr)) = context
-        .with_remote(async |remote| {
-            Ok((remote.absolute(&path, Needs::Entry).await?, remote.existing(&path, Last::Follow).await?))
-        })
-        .await?;
-    if !place.is_dir() {
-        return Err(CliError::failed(place.shown(), "Not a directory"));
-    }
-    Ok((attr.ino, path))
-}
-
 async fn create(context: &Context, args: Create) -> Result {
     let Create { name, path, read_only, user, root_squash, admin, expires, out } = args;
     let file = PrivateFile::create(&out).about(out.display())?;
@@ -326,12 +295,6 @@ async fn list(context: &Context) -> Result {
 
     let rows: Vec<_> = identities.iter().map(cells).collect();
     context.output.text(&table(&["NAME", "ROLE", "STATE", "EXPIRES", "PATH", "LIMITS"], &rows))
-}
-
-/// As `--user` takes it.
-fn describe_user(user: &Cred) -> String {
-    let groups: Vec<_> = user.all_groups().map(group_name).collect();
-    format!("{}:{}", user_name(user.uid), groups.join(","))
 }
 
 /// One for each credential that commands use here, beginning with that for administration.

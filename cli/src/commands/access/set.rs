@@ -1,9 +1,11 @@
 //! `dfs access set`: changes the root and the groups of an identity.
 
-use super::{describe_user, find_root, with_admin};
+use super::root::find_root;
+use crate::commands::admin_session::with_admin;
 use crate::commands::user::parse_dir;
 use crate::context::Context;
 use crate::error::CliError;
+use crate::format::accounts::describe_user;
 use crate::{Result, format, json};
 use dfs_client::users::{Layout, Users};
 use dfs_client::v1::ChangeIdentityRequest;
@@ -29,7 +31,8 @@ struct Changes {
     #[arg(long, value_name = "DIR")]
     path: Option<OsString>,
     /// Replace all its groups, by name or number. The first is the primary one
-    #[arg(long, value_name = "GROUP,…", value_delimiter = ',', conflicts_with_all = ["add_group", "remove_group"])]
+    #[arg(long, value_name = "GROUP,…", value_delimiter = ',')]
+    #[arg(conflicts_with_all = ["add_group", "remove_group"])]
     groups: Vec<String>,
     /// Add groups
     #[arg(long, value_name = "GROUP,…", value_delimiter = ',')]

@@ -1,5 +1,5 @@
-//! The clients that were running when their identity was revoked. They go on presenting its certificate, which
-//! is no intrusion. A peer could claim to be one of them, so they are known by their addresses.
+//! The clients that were running when their identity was revoked. They go on presenting its certificate,
+//! which is no intrusion. A peer could claim to be one of them, so they are known by their addresses.
 
 use crate::leader::context::MasterContext;
 use crate::leader::refusals::actor_of;

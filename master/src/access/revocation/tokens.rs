@@ -1,8 +1,8 @@
 //! Ends the access tokens that an identity got before it lost a root or a group. No I/O.
 //!
 //! A token has no time of issue, but all last equally long. So the daemons refuse those that expire no later
-//! than one issued just after the old sessions were ended. A new leader does not know that moment and takes the
-//! start of its term, which costs the identity's clients one request for each open file.
+//! than one issued just after the old sessions were ended. A new leader does not know that moment and takes
+//! the start of its term, which costs the identity's clients one request for each open file.
 
 use dfs_proto::limits::TOKEN_TTL_MS;
 use dfs_proto::v1::{IdentityRow, TokenCutoff};

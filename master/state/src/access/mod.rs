@@ -61,7 +61,8 @@ pub(super) fn change(s: &mut ApplyContext<'_>, op: &v1::ChangeAccess) -> OpResul
     Ok(Body::Empty(v1::Empty {}))
 }
 
-/// Whether a row takes a root or a group away. Its sessions may have cached what those gave, so they must end.
+/// Whether a row takes a root or a group away. Its sessions may have cached what those gave, so they must
+/// end.
 fn loses_access(tx: &Tx<'_>, new: &IdentityRow) -> io::Result<bool> {
     if new.changed_ms == 0 {
         return Ok(false);

@@ -16,7 +16,8 @@ request! {
         name: String,
         /// The folder to which it is confined from now on. By default it stays.
         path: Vec<u8>,
-        /// All its groups, by name or number, separated by commas, the primary one first. By default they stay.
+        /// All its groups, by name or number, separated by commas, the primary one first. By default they
+        /// stay.
         groups: String,
     }
 }

@@ -24,8 +24,8 @@ request! {
         name: String,
         /// The folder to which it is confined. Unless it is read-only, a missing one is created.
         path: Vec<u8>,
-        /// The user that it acts as: `USER:GROUP,…` by numbers or by names of the gateway's machine, or such a
-        /// name alone for all its groups. By default it can act as any user, root included.
+        /// The user that it acts as: `USER:GROUP,…` by numbers or by names of the gateway's machine, or such
+        /// a name alone for all its groups. By default it can act as any user, root included.
         user: String,
         /// It may administer the cluster. This excludes all restrictions.
         admin: bool,

@@ -56,6 +56,7 @@ impl From<UserError> for Failure {
     fn from(error: UserError) -> Self {
         match error {
             UserError::Cluster(error) => error.into(),
+            UserError::Incomplete(error) => Self::from(error).after("The user is incomplete: add it again."),
             error if error.is_bad_input() => Self::bad_request(error.to_string()),
             error => Self::new(StatusCode::CONFLICT, error.to_string()),
         }
