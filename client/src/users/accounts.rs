@@ -11,10 +11,10 @@ use std::ffi::CString;
 #[non_exhaustive]
 pub enum AccountError {
     /// It is neither a known name nor a valid number.
-    #[error("this machine has no such user as {0:?}: give its number")]
+    #[error("this machine has no user '{}': give its number", .0.escape_debug())]
     UnknownUser(String),
     /// The same for a group.
-    #[error("this machine has no such group as {0:?}: give its number")]
+    #[error("this machine has no group '{}': give its number", .0.escape_debug())]
     UnknownGroup(String),
     /// It is not the name of a user, and has no group.
     #[error("expected the name of a user of this machine, or a user and a group, as in 1000:1000")]

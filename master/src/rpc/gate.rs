@@ -148,6 +148,8 @@ fn note_refusal(master: &MasterContext, peer: &IdentifiedPeer, status: &Status) 
     let error = match IdentityError::behind(status) {
         Some(IdentityError::Revoked(_)) if former_clients::include(master, peer) => REVOKED_CLIENT,
         Some(IdentityError::Revoked(_)) => REVOKED,
+        // A valid certificate of a mount's user, whose command an admin's change has overtaken.
+        Some(IdentityError::Changed(_)) => return,
         Some(IdentityError::WrongRole { .. } | IdentityError::Personal(_)) => WRONG_ROLE,
         _ if matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated) => UNAUTHENTICATED,
         _ => return,

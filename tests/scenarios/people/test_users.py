@@ -90,7 +90,9 @@ def test_nothing_of_another_person_is_taken_over(cluster):
     Path("stale.credential").touch()
 
     def state():
-        return cluster.json("access", "ls"), cluster.dfs("ls", "-l", "/home", "/teams").stdout, sorted(os.listdir())
+        # A daemon's identity registers itself at any time.
+        clients = [row for row in cluster.json("access", "ls") if row["role"] != "chunkd"]
+        return clients, cluster.dfs("ls", "-l", "/home", "/teams").stdout, sorted(os.listdir())
 
     before = state()
     for status, text, arguments in [
@@ -103,7 +105,7 @@ def test_nothing_of_another_person_is_taken_over(cluster):
         (1, "has files", ["second", "--team", "full"]),
         (1, "Not a directory", ["link"]),
         (1, "the file exists", ["stale"]),
-        (2, "no such group", ["second", "--group", "no-such-group"]),
+        (2, "no group 'no-such-group'", ["second", "--group", "no-such-group"]),
         (2, "reserved", ["root"]),
         (2, "no valid name", ["../second"]),
     ]:
