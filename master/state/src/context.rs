@@ -2,6 +2,7 @@
 //! common directory lookups.
 
 use super::access::scope::Reached;
+use super::audit::places::KnownRights;
 use super::history::coverage::Searches;
 use super::keys;
 use super::kv::{CtimeLimit, Tx};
@@ -32,6 +33,8 @@ pub struct ApplyContext<'k> {
     pub directories: Directories,
     /// The batch's audit records, likewise.
     pub audit_records: Vec<v1::AuditRecord>,
+    /// The rights of the directories that those records name.
+    pub known_rights: KnownRights,
     /// What the batch's walks up the tree have found: for confinement by session, and for snapshots.
     pub reached: BTreeMap<SessionId, Reached>,
     pub coverage: Searches,

@@ -149,6 +149,7 @@ fn begin<'k>(kv: &'k dyn Kv, command: &v1::Command, version: u32) -> io::Result<
         batch_version: version,
         directories: usage::Directories::default(),
         audit_records: Vec::new(),
+        known_rights: audit::places::KnownRights::default(),
         reached: std::collections::BTreeMap::new(),
         coverage: history::coverage::Searches::default(),
     };
@@ -197,6 +198,7 @@ fn apply_one(state: &mut ApplyContext<'_>, command: &v1::Command) -> io::Result<
     match &command.body {
         Some(command::Body::System(op)) => {
             state.reached.clear();
+            state.known_rights.clear();
             let body = match attempt(state, command, |state| apply_system(state, op))? {
                 Ok(body) => body,
                 Err(error) => system_answer::Body::Failure(error.into()),
@@ -258,6 +260,7 @@ fn apply_one(state: &mut ApplyContext<'_>, command: &v1::Command) -> io::Result<
                 };
                 if access::scope::outdates_reached(&body) {
                     state.reached.clear();
+                    state.known_rights.clear();
                 }
                 audited.map_or(Ok(()), |change| change.end(state, &body, is_mirroring))?;
                 Ok(v1::Answer { body: Some(body) })

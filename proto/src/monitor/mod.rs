@@ -21,6 +21,10 @@ pub const TOP_INTERVAL_MAX_MS: u64 = 10_000;
 pub const UNKNOWN_NAME: &[u8] = b"?";
 /// From level 7, the detail of a `create` whose file is really called [`UNKNOWN_NAME`].
 pub const NAMED_DETAIL: &str = "named";
+/// The detail of a `rename` that has exchanged two names.
+pub const EXCHANGE_DETAIL: &str = "exchange";
+/// From level 8, the `op` of the record that stands for the changes made while the log was off.
+pub const UNRECORDED_OP: &str = "unrecorded";
 /// The `op` of the record that precedes an admin command. It says nothing about the outcome.
 pub const REQUEST_OP: &str = "request";
 /// The `op` of the record with the outcome of an admin command.

@@ -1,13 +1,13 @@
 //! The audit record of a mutation. All masters must compute the same bytes, so any change here needs a new
 //! feature level.
 
-use super::paths::Paths;
+use super::paths::{NameOfInode, Paths};
 use crate::context::ApplyContext;
-use dfs_proto::monitor::{NAMED_DETAIL, UNKNOWN_NAME};
+use dfs_proto::monitor::{EXCHANGE_DETAIL, NAMED_DETAIL, UNKNOWN_NAME, UNRECORDED_OP};
 use dfs_proto::v1::answer::Body;
 use dfs_proto::v1::loss::Cause;
 use dfs_proto::v1::mutation::Op;
-use dfs_proto::v1::{self, Actor, Attr, AuditRecord, Kind, Loss, tree_change};
+use dfs_proto::v1::{self, Actor, Attr, AuditRecord, Kind, Loss, Place, tree_change};
 use dfs_proto::{FeatureLevel, InodeNo};
 use std::fmt::Display;
 use std::io;
@@ -25,11 +25,16 @@ pub struct Change<'c> {
 impl<'c> Change<'c> {
     /// Call it before the mutation runs. None: it has no actor, or changes nothing that a user did.
     pub fn begin(
-        s: &ApplyContext<'_>,
+        s: &mut ApplyContext<'_>,
         command: &'c v1::Command,
         mutation: &'c v1::Mutation,
     ) -> io::Result<Option<Self>> {
-        let (Some(actor), Some(op)) = (&command.actor, &mutation.op) else { return Ok(None) };
+        let Some(op) = &mutation.op else { return Ok(None) };
+        let Some(actor) = &command.actor else {
+            note_unrecorded(s, op);
+            return Ok(None);
+        };
+
         let first_changed_byte = match op {
             Op::AllocChunks(_)
             | Op::Touch(_)
@@ -99,13 +104,20 @@ impl<'c> Change<'c> {
         let ino = if let Op::Tree(change) = self.op { change.ino } else { attr.map_or(0, |attr| attr.ino) };
         let mut paths = Paths { tx: &s.tx, directories: &mut s.directories };
         let mut names = self.op.describe().names();
-        let path = match names.next() {
-            Some(name) => paths.of_name(name.parent, name.name)?,
-            None => paths.of_inode(InodeNo(ino))?,
+        let (path, dir) = match names.next() {
+            Some(name) => (paths.of_name(name.parent, name.name)?, Some(name.parent)),
+            None => {
+                let NameOfInode { dir, name, is_known } = paths.entries(InodeNo(ino), 1)?.swap_remove(0);
+                (paths.of_name(dir, &name)?, (is_known && !name.is_empty()).then_some(dir))
+            }
         };
         let new_path =
             names.next().map(|name| paths.of_name(name.parent, name.name)).transpose()?.unwrap_or_default();
         let actor = Some(self.actor.clone());
+        let places = self.places(s, dir, attr, result)?;
+        if let Some(log) = &mut s.cluster.audit {
+            log.is_interrupted = false;
+        }
 
         let op = self.op.name().to_owned();
         let detail = detail(self.op, s.level());
@@ -118,10 +130,57 @@ impl<'c> Change<'c> {
             detail,
             ino,
             loss: loss.filter(|_| !is_mirroring),
+            places,
             ..AuditRecord::default()
         });
 
         Ok(())
+    }
+
+    /// The places of the record's paths. `dir`: the directory of the first one, unless it has none.
+    fn places(
+        &self,
+        s: &mut ApplyContext<'_>,
+        dir: Option<InodeNo>,
+        attr: Option<Attr>,
+        result: &Body,
+    ) -> io::Result<Vec<Place>> {
+        if s.level() < FeatureLevel::V8 || matches!(self.op, Op::Tree(_)) {
+            return Ok(Vec::new());
+        }
+
+        let Some(dir) = dir else { return Ok(vec![Place::default()]) };
+        let mut place = |dir: InodeNo, attr: Option<Attr>| -> io::Result<Place> {
+            let dirs = Paths { tx: &s.tx, directories: &mut s.directories }.dirs_down_to(dir)?;
+            let is_dir = attr.is_some_and(|attr| attr.kind() == Kind::Dir);
+            Ok(Place { is_dir, ..s.known_rights.place(&s.tx, dirs)? })
+        };
+
+        if let (Op::Rename(rename), Body::Renamed(renamed)) = (self.op, result) {
+            let at_first_path = if rename.exchange { renamed.replaced } else { attr };
+            return Ok(vec![place(dir, at_first_path)?, place(InodeNo(rename.new_parent), attr)?]);
+        }
+
+        let mut only = place(dir, attr)?;
+        let changes_inode = self.op.describe().names().next().is_none();
+        only.has_other_names = changes_inode && !only.is_dir && attr.is_some_and(|attr| attr.nlink > 1);
+        Ok(vec![only])
+    }
+}
+
+/// Adds one record where the log was turned off, so that its readers know of the gap. The leader's own
+/// changes of snapshots never have an actor.
+fn note_unrecorded(s: &mut ApplyContext<'_>, op: &Op) {
+    if s.level() < FeatureLevel::V8 || matches!(op, Op::Tree(_)) {
+        return;
+    }
+
+    if let Some(log) = &mut s.cluster.audit
+        && log.next > 0
+        && !log.is_interrupted
+    {
+        log.is_interrupted = true;
+        s.audit_records.push(AuditRecord { op: UNRECORDED_OP.to_owned(), ..AuditRecord::default() });
     }
 }
 
@@ -182,7 +241,7 @@ fn detail(op: &Op, level: FeatureLevel) -> String {
         Op::SetAttr(set) | Op::Commit(v1::Commit { set: Some(set), .. }) => attributes(set),
         Op::SetXattr(v1::SetXattr { lock: Some(change), .. }) => lock_change(change),
         Op::SetXattr(v1::SetXattr { name, .. }) | Op::RemoveXattr(v1::RemoveXattr { name, .. }) => text(name),
-        Op::Rename(rename) if rename.exchange => text(b"exchange"),
+        Op::Rename(rename) if rename.exchange => text(EXCHANGE_DETAIL.as_bytes()),
         Op::CopyRange(copy) => vec![named("from_ino", Some(copy.from))],
         Op::Tree(v1::TreeChange { settings_from: Some(key), .. }) => vec![named("entry", Some(key.number))],
         Op::Tree(v1::TreeChange { settings_of: source @ 1.., .. }) => vec![named("from_ino", Some(*source))],

@@ -3,8 +3,11 @@
 //! The command that makes a change also writes its record, so the log has each change exactly once.
 
 pub(super) mod change;
+pub mod feed;
 pub mod paths;
+pub(super) mod places;
 pub mod read;
+pub mod viewer;
 
 pub use super::ops::history::protection;
 
@@ -14,6 +17,7 @@ use super::ops::history::{alert_snapshots, snapshots};
 use super::rows::{OpResult, number, refused};
 use dfs_proto::v1::system_answer::Body;
 use dfs_proto::v1::{self, AlertsRow, ErrorCode, SnapshotRow, Timestamp, alert, audit_step};
+use prost::Message;
 use std::io;
 
 /// A block ends once it has about this size: the state store works best with small values.
@@ -38,6 +42,7 @@ pub(super) fn flush(s: &mut ApplyContext<'_>) {
             && let Some(record) = records.next()
         {
             bytes += RECORD_BYTES + record.path.len() + record.new_path.len();
+            bytes += record.places.iter().map(Message::encoded_len).sum::<usize>();
             block.push(record);
         }
         let log = s.cluster.audit.get_or_insert_default();

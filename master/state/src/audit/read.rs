@@ -44,6 +44,11 @@ pub fn block_of(kv: &dyn Kv, record: u64) -> io::Result<u64> {
     found.map_or(Ok(record), |(key, _)| number(&key, 0))
 }
 
+/// The block that has this record. None: it has expired.
+pub(super) fn block_with(kv: &dyn Kv, record: u64) -> io::Result<Option<AuditBlock>> {
+    Tx::new(kv).row(&key(block_of(kv, record)?))
+}
+
 /// A number that separates the blocks written before a time from the others, which begin at it or later.
 pub fn seek(kv: &dyn Kv, time_ms: u64) -> io::Result<u64> {
     let tx = Tx::new(kv);
