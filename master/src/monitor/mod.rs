@@ -1,12 +1,14 @@
 //! Monitoring on the leader: audit records of what changes nothing, the log's retention, intrusion alerts,
-//! `dfs top` and trends.
+//! `dfs top`, the limits of `dfs watch`, and trends.
 
 mod alerts;
+mod attribution;
 mod detector;
 mod recorder;
 pub mod requests;
 mod retention;
-mod top;
+pub mod slots;
+pub mod top;
 pub mod trends;
 
 use crate::leader::LeaderResult;
@@ -18,6 +20,10 @@ use dfs_proto::v1::{self, Directives, audit_step, system};
 use std::io;
 use std::sync::Arc;
 use tokio::sync::{Mutex, watch};
+
+/// The most watches at a time, in all and for one user of an identity.
+const WATCHES_MAX: usize = 1024;
+const WATCHES_OF_CALLER_MAX: usize = 64;
 
 /// The leader's state for monitoring. The term owns it. Its locks are leaf locks, except `changing_alerts`.
 pub struct Monitor {
@@ -31,6 +37,9 @@ pub struct Monitor {
     changing_alerts: Mutex<()>,
     /// Held while the snapshot of an alert is taken or deleted. Taken before `changing_alerts`.
     changing_snapshots: Mutex<()>,
+    pub watches: slots::Slots,
+    /// Held while a watch reads the log, so that all of them together use at most one processor.
+    pub watch_turn: Mutex<()>,
     queue: recorder::Queue,
     watchers: top::Watchers,
     requests: trends::RequestMeter,
@@ -45,8 +54,10 @@ impl Monitor {
             read_only: watch::Sender::default(),
             changing_alerts: Mutex::default(),
             changing_snapshots: Mutex::default(),
+            watches: slots::Slots::new("dfs watch", WATCHES_MAX, WATCHES_OF_CALLER_MAX),
+            watch_turn: Mutex::default(),
             queue: recorder::Queue::new(),
-            watchers: top::Watchers::default(),
+            watchers: top::Watchers::new(),
             requests: trends::RequestMeter::default(),
         };
         monitor.refresh().map(|()| Arc::new(monitor))

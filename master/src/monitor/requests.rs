@@ -2,7 +2,9 @@
 //! leader must record it.
 
 use super::Monitor;
+use super::attribution::{Attribution, Evidence};
 use super::recorder::BATCH;
+use super::top::Work;
 use crate::leader::{NotLeading, store_failed};
 use crate::namespace::link::SessionLink;
 use crate::state;
@@ -66,14 +68,16 @@ struct Pending {
     uid: u32,
     target: Target,
     began: Instant,
-    /// `dfs top` was running.
-    is_watched: bool,
+    /// The user that `dfs top` charges. None: it was not running.
+    charged: Option<u32>,
 }
 
 pub struct RequestObserver {
     pub monitor: Arc<Monitor>,
     link: Arc<SessionLink>,
     client: TopRow,
+    /// Only while `dfs top` runs.
+    attribution: Option<Attribution>,
     /// By sequence number and order of arrival: a client may send a number twice.
     pending: BTreeMap<(u64, u64), Pending>,
     arrivals: u64,
@@ -83,6 +87,7 @@ impl RequestObserver {
     pub fn new(monitor: Arc<Monitor>, link: Arc<SessionLink>) -> Self {
         Self {
             client: monitor.client_row(link.session),
+            attribution: None,
             monitor,
             link,
             pending: BTreeMap::new(),
@@ -151,30 +156,69 @@ impl RequestObserver {
         }
 
         let span = operation.span().clone();
-        let is_watched = self.monitor.directives.borrow().report_activity;
-        let pending = Pending { operation, op: op.name(), uid, target, began: Instant::now(), is_watched };
+        let ino = match request.behind {
+            Some(behind) if target.name.is_some() => behind.ino,
+            _ => target.ino,
+        };
+        let charged = self.charge(op, cred, request.caller, ino);
+        let pending = Pending { operation, op: op.name(), uid, target, began: Instant::now(), charged };
         self.arrivals += 1;
         self.pending.insert((request.seq, self.arrivals), pending);
         Some(span)
     }
 
+    /// The user that one of the client's users acts as.
+    fn mapped(&self, uid: u32) -> u32 {
+        self.link.rule.cred(Some(Cred { uid, ..Cred::nobody() })).uid
+    }
+
+    /// None: `dfs top` is not running.
+    fn attribution(&mut self) -> Option<&mut Attribution> {
+        if !self.monitor.directives.borrow().report_activity {
+            self.attribution = None;
+        } else if self.attribution.is_none() {
+            self.attribution = Some(Attribution::new(self.mapped(0)));
+        }
+        self.attribution.as_mut()
+    }
+
+    /// The user that `dfs top` charges for a request, if it is running.
+    fn charge(&mut self, op: &request::Op, cred: &Cred, caller: Option<u32>, ino: u64) -> Option<u32> {
+        self.attribution()?;
+
+        const NOBODY_KNOWN: u32 = u32::MAX;
+        let writer = self.link.namespace.tables().opens.writer(self.link.session, InodeNo(ino), NOBODY_KNOWN);
+        let evidence = Evidence {
+            uid: cred.uid,
+            caller: caller.map(|uid| self.mapped(uid)),
+            ino,
+            writer: writer.filter(|uid| *uid != NOBODY_KNOWN),
+        };
+        Some(self.attribution()?.charge(op, &evidence))
+    }
+
+    fn count(&self, uid: u32, ino: u64, activity: Activity) {
+        let work = Work { identity: self.link.rule.identity, session: self.link.session.get(), uid, ino };
+        self.monitor.watchers.add(&self.client, work, activity);
+    }
+
     /// Counts the reads and writes that the client reports.
-    pub fn count_reported(&self, files: &[v1::FileActivity]) {
+    pub fn count_reported(&mut self, files: &[v1::FileActivity]) {
         for file in files.iter().take(REPORTED_FILES_MAX + 1) {
-            let uid = self.link.rule.cred(Some(Cred { uid: file.uid, ..Cred::nobody() })).uid;
-            self.monitor.watchers.add(
-                &self.client,
-                uid,
-                InodeNo(file.ino),
-                file.activity.unwrap_or_default(),
-            );
+            let uid = self.mapped(file.uid);
+            let activity = file.activity.unwrap_or_default();
+            if let Some(attribution) = self.attribution() {
+                attribution.note(uid, file.ino, activity.written_bytes > 0);
+            }
+            self.count(uid, file.ino, activity);
         }
     }
 
     /// Counts the waits that the client reports.
     pub fn count_waits(&self, reported: &[v1::Waits]) {
         for waits in reported.iter().take(v1::WaitCause::ALL.len()) {
-            self.monitor.watchers.add_waits(&self.client, waits.cause(), waits.activity.unwrap_or_default());
+            let activity = waits.activity.unwrap_or_default();
+            self.monitor.watchers.add_waits(&self.client, self.link.rule.identity, waits.cause(), activity);
         }
     }
 
@@ -185,8 +229,8 @@ impl RequestObserver {
         let request = self.pending.remove(&key)?;
         let activity = Activity::of_one(request.began.elapsed());
         self.monitor.requests.count(request.op, activity);
-        if request.is_watched {
-            self.monitor.watchers.add(&self.client, request.uid, InodeNo(request.target.ino), activity);
+        if let Some(uid) = request.charged {
+            self.count(uid, request.target.ino, activity);
         }
 
         let mode = request.target.opens;

@@ -35,6 +35,8 @@ fn roles(service: &str, method: &str) -> &'static [Role] {
         ("Raft", _) | ("Admin", "CheckWrappingKey") | ("Monitor", "ReportRefusals") => &[Role::Master],
         ("Control", _) => &[Role::Chunkd],
         ("Session", _) | ("Identities", "IssuePersonal") => &[Role::Machine, Role::User, Role::Admin],
+        ("Monitor", "Watch") => &[Role::User, Role::Machine, Role::Admin],
+        ("Monitor", "Top") => &[Role::Admin, Role::Machine, Role::User, Role::Master],
         ("Sharing", _) if !matches!(method, "GetLink" | "ListKeys") => {
             &[Role::User, Role::Machine, Role::Admin]
         }

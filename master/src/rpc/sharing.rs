@@ -2,7 +2,7 @@
 //! and keys unless the caller is an admin.
 
 use super::gate;
-use super::monitor::record_command;
+use super::monitor::{record_command, record_command_on};
 use crate::access::identity_rules::IdentityError;
 use crate::access::{AccessControl, authentication_is_off};
 use crate::leader::redirect_to_leader;
@@ -64,7 +64,8 @@ impl v1::sharing_server::Sharing for SharingService {
     async fn create_link(&self, request: Request<v1::CreateLinkRequest>) -> Reply<v1::ShareLinkRow> {
         let call = self.begin().await?;
         let request = request.into_inner();
-        call.audit(format!("create {}", describe_link(request.number, &request.path))).await?;
+        let command = format!("create {}", describe_link(request.number, &request.path));
+        record_command_on(&call.term, &command, request.ino).await?;
         call.access().create_link(call.caller.id, request).await.map(Response::new)
     }
 
@@ -91,7 +92,8 @@ impl v1::sharing_server::Sharing for SharingService {
         }
 
         if let Some(link) = call.access().link(id)? {
-            call.audit(format!("withdraw {}", describe_link(id.number, &link.path))).await?;
+            let command = format!("withdraw {}", describe_link(id.number, &link.path));
+            record_command_on(&call.term, &command, link.ino).await?;
             call.access().withdraw_link(link).await?;
         }
         Ok(Response::new(SharingDone {}))

@@ -1,13 +1,17 @@
 //! The Monitor service, this master's part in the Logs service, and the way of admin commands and refusals
 //! into the audit log.
 
+mod watch;
+
 use super::admin::AdminService;
 use super::gate;
 use crate::leader::context::{MasterContext, RAFT_WAIT};
 use crate::leader::supervisor::Supervisor;
 use crate::leader::{LeaderError, redirect_to_leader, refusals, store_failed};
-use crate::state::audit::read;
+use crate::monitor::top::Audience;
+use crate::state::audit::{paths, read};
 use crate::subsystems::Subsystems;
+use dfs_proto::InodeNo;
 use dfs_proto::monitor::{ADMIN_OP, REQUEST_OP, TOP_INTERVAL_MAX_MS};
 use dfs_proto::token::ClusterKey;
 use dfs_proto::v1::monitor_client::MonitorClient;
@@ -46,7 +50,16 @@ async fn record(term: &Subsystems, records: Vec<AuditRecord>) -> Result<(), Stat
 /// Records the request for an admin command before it runs, so that no crash can hide it. The gate records
 /// the outcome when the call ends.
 pub(super) async fn record_command(term: &Subsystems, command: &str) -> Result<(), Status> {
-    let outcome = command_record(gate::actor(), command);
+    record_request(term, command_record(gate::actor(), command)).await
+}
+
+/// As [`record_command`], for a command that concerns a file. A search by its path then finds the records.
+pub(super) async fn record_command_on(term: &Subsystems, command: &str, ino: u64) -> Result<(), Status> {
+    let path = paths::with(&*term.leader.kv(), |paths| paths.of_inode(InodeNo(ino))).map_err(internal)?;
+    record_request(term, AuditRecord { path, ino, ..command_record(gate::actor(), command) }).await
+}
+
+async fn record_request(term: &Subsystems, outcome: AuditRecord) -> Result<(), Status> {
     record(term, vec![AuditRecord { op: REQUEST_OP.to_owned(), ..outcome.clone() }]).await?;
     gate::owe_outcome(outcome);
     Ok(())
@@ -57,12 +70,22 @@ pub(super) async fn record_done(term: &Subsystems, command: &str) -> Result<(), 
     record(term, vec![command_record(gate::actor(), command)]).await
 }
 
+/// 0: the path is empty, or leads nowhere.
+fn inode_at(term: &Subsystems, path: &[u8]) -> Result<u64, Status> {
+    let (false, Ok(hash_key)) = (path.is_empty(), term.leader.hash_key.as_ref().try_into()) else {
+        return Ok(0);
+    };
+    let found = paths::find(&*term.leader.kv(), hash_key, path).map_err(internal)?;
+    Ok(found.map_or(0, InodeNo::get))
+}
+
 /// One reader of the audit log.
 struct AuditReader {
     term: Arc<Subsystems>,
     peer: IdentifiedPeer,
     from: u64,
     follow: bool,
+    ino_of_path: u64,
     is_at_end: bool,
 }
 
@@ -83,6 +106,7 @@ impl AuditReader {
         gate::identity(&leader.master, &self.peer)?;
         let page = AuditPage {
             recording: self.term.monitor.is_recording(),
+            ino_of_path: std::mem::take(&mut self.ino_of_path),
             ..read::page(&*leader.kv(), self.from).map_err(internal)?
         };
 
@@ -95,14 +119,20 @@ impl AuditReader {
 #[tonic::async_trait]
 impl v1::monitor_server::Monitor for AdminService {
     async fn top(&self, request: Request<v1::TopRequest>) -> Reply<v1::TopReply> {
-        let v1::TopRequest { interval_ms, now_ms, proof } = request.into_inner();
+        let peer = IdentifiedPeer::of(request.extensions());
+        let v1::TopRequest { interval_ms, now_ms, proof, depth } = request.into_inner();
         let term = self.verify_admin("top", 0, now_ms, proof).await?;
         if !(1..=TOP_INTERVAL_MAX_MS).contains(&interval_ms) {
             return Err(Status::invalid_argument(format!(
                 "the interval is not between 1 and {TOP_INTERVAL_MAX_MS} ms"
             )));
         }
-        let reply = term.monitor.top(Duration::from_millis(interval_ms)).await;
+
+        let audience = match gate::caller(&term.leader.master)? {
+            Some(caller) => Audience::of(&caller, term.leader.master.squashes_root_of(&peer.address)),
+            None => Audience::Admin,
+        };
+        let reply = term.monitor.top(audience, Duration::from_millis(interval_ms), depth).await;
         reply.map(Response::new).map_err(|error| Status::failed_precondition(error.to_string()))
     }
 
@@ -110,7 +140,7 @@ impl v1::monitor_server::Monitor for AdminService {
 
     async fn read_audit(&self, request: Request<v1::ReadAuditRequest>) -> Reply<Self::ReadAuditStream> {
         let peer = IdentifiedPeer::of(request.extensions());
-        let v1::ReadAuditRequest { from, since_ms, follow, now_ms, proof } = request.into_inner();
+        let v1::ReadAuditRequest { from, since_ms, follow, now_ms, proof, path } = request.into_inner();
         let term = self.verify_admin("read audit", 0, now_ms, proof).await?;
         term.leader.master.confirm().await.map_err(|_| redirect_to_leader())?;
         if !follow {
@@ -120,8 +150,17 @@ impl v1::monitor_server::Monitor for AdminService {
         let from = from
             .map_or_else(|| read::seek(&*kv, since_ms), |from| read::block_of(&*kv, from))
             .map_err(internal)?;
-        let reader = AuditReader { term, peer, from, follow, is_at_end: false };
+        let ino_of_path = inode_at(&term, &path)?;
+        let reader = AuditReader { term, peer, from, follow, ino_of_path, is_at_end: false };
         Ok(Response::new(futures::stream::try_unfold(reader, AuditReader::next).boxed()))
+    }
+
+    type WatchStream = watch::Pages;
+
+    async fn watch(&self, request: Request<v1::WatchRequest>) -> Reply<watch::Pages> {
+        let peer = IdentifiedPeer::of(request.extensions());
+        let term = gate::term(&self.supervisor).await?;
+        Ok(Response::new(watch::start(term, peer, request.into_inner()).await))
     }
 
     async fn list_alerts(&self, request: Request<v1::ListAlertsRequest>) -> Reply<AlertsRow> {
