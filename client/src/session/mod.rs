@@ -41,6 +41,7 @@ use dfs_proto::{FsError, FsResult, InodeNo, SessionId};
 use dfs_telemetry::trace;
 pub use fencing::{Call, EnteredCall, Fence, Holding, LockKey, Process, Program, Purpose};
 pub(crate) use fencing::{Fences, lock_was_lost};
+pub use monitoring::caller::on_behalf_of;
 use requests::Outcome;
 pub use requests::{LeaseRecall, Response, SessionEvent};
 use shared::Shared;

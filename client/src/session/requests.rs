@@ -154,6 +154,10 @@ impl PendingRequest {
     /// A request that no caller waits for.
     pub fn new(mut request: Request, since: Instant) -> Self {
         request.trace = dfs_telemetry::trace::context();
+        if request.cred.as_ref().is_some_and(Cred::is_root) {
+            request.caller = super::monitoring::caller::current();
+        }
+
         Self {
             fence: fence_of(&request),
             call: call_of(&request),

@@ -40,9 +40,11 @@ impl ClientState {
         Transfer { client: self, ino, uid, began: self.session.monitoring().begin() }
     }
 
-    /// A transfer of the kernel's write-back, which names no user. That of the file's writer has a limit.
+    /// A transfer of the kernel's write-back, which names no user. It counts for the file's writer.
     pub(super) fn write_back_transfer(&self, ino: InodeNo) -> Transfer<'_> {
-        let writer = if self.session.rate_limits().is_limited() { self.session.writer_of(ino) } else { None };
+        let is_counted =
+            self.session.rate_limits().is_limited() || self.session.monitoring().begin().is_some();
+        let writer = if is_counted { self.session.writer_of(ino) } else { None };
         self.transfer(ino, writer.map_or(0, |writer| writer.uid))
     }
 

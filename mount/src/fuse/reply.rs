@@ -12,7 +12,7 @@ use super::state::MountState;
 use crate::kernel_cache::names::NameReply;
 use crate::procfs;
 use dfs_client::FsError;
-use dfs_client::internal::Call;
+use dfs_client::internal::{Call, on_behalf_of};
 use dfs_proto::v1::{Attr, ErrorCode, Kind};
 use dfs_proto::{FsResult, InodeNo};
 use dfs_telemetry::trace::Span;
@@ -231,7 +231,9 @@ impl MountState {
         self.crash.saw_request(unique);
         let thread = request.pid();
         let work = metrics::take_over().finish_with(work(Arc::clone(self), Responder { slot, thread }));
-        let work = Call::carry(work);
+        // The kernel's own requests, such as write-back and the last close, name root and no thread.
+        let caller = request.uid().filter(|uid| *uid != 0 || thread != 0);
+        let work = on_behalf_of(caller, Call::carry(work));
         // A reply that is dropped is EIO.
         dfs_env::begin(&self.runtime, work, || self.registry.add(unique, thread, policy, interrupt));
     }

@@ -1,7 +1,9 @@
 //! The leader's directives, and the reports that they ask for.
 
+pub mod caller;
 pub mod rates;
 pub mod waits;
+mod watching;
 
 use super::Session;
 use dfs_proto::monitor::REPORTED_FILES_MAX;
@@ -13,6 +15,9 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::time::Instant;
 use waits::WaitCounts;
+
+/// The room in a report for the users whose files do not fit.
+const USERS_MAX: usize = 256;
 
 #[derive(Default)]
 pub struct Monitoring {
@@ -49,8 +54,14 @@ impl Monitoring {
     pub fn record(&self, ino: InodeNo, uid: u32, done: Activity) {
         let mut activity = self.activity.lock();
         let key = (ino.get(), uid);
-        let fits = activity.len() + 1 < REPORTED_FILES_MAX || activity.contains_key(&key);
-        activity.entry(if fits { key } else { (0, 0) }).or_default().add(done);
+        let key = if activity.len() < REPORTED_FILES_MAX - USERS_MAX || activity.contains_key(&key) {
+            key
+        } else if activity.len() < REPORTED_FILES_MAX || activity.contains_key(&(0, uid)) {
+            (0, uid)
+        } else {
+            (0, 0)
+        };
+        activity.entry(key).or_default().add(done);
     }
 
     pub fn record_wait(&self, cause: WaitCause, wait: Activity) {
