@@ -14,6 +14,9 @@
 mod names;
 #[cfg(test)]
 mod tests;
+mod trail;
+
+pub use trail::Trail;
 
 use bytes::Bytes;
 use dfs_proto::monitor::{ADMIN_OP, NAMED_DETAIL, REQUEST_OP};

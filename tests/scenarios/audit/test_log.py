@@ -43,6 +43,25 @@ def test_each_change_has_one_record(cluster, top):
     assert any(one["op"] == "admin" and "builder" in one["detail"] and one["identity"].startswith("admin-") for one in records(cluster))
 
 
+def test_a_search_by_path_follows_renames_and_hard_links(cluster, top):
+    def found(path, *options):
+        return [f"{one['op']} {one['path']}" for one in records(cluster, "--path", path, *options)]
+
+    populate(top / "drafts", 2)
+    (top / "drafts/f0").rename(top / "drafts/report")
+    (top / "drafts").rename(top / "final")
+    (top / "link").hardlink_to(top / "final/report")
+    history = ["create /work/drafts/f0", "write /work/drafts/f0", "rename /work/drafts/f0", "rename /work/drafts", "link /work/link"]
+    assert found("/work/final/report") == found("/work/drafts/report") == history
+    assert set(history) - {"rename /work/drafts"} == set(found("/work/link"))
+    assert "create /work/drafts/f1" in found("/work/final")
+
+    # No record of this period has the name that is searched for.
+    start = records(cluster)[-1]["record"] + 1
+    write_synced(top / "final/report", b"new")
+    assert found("/work/link", "--from", start) == found("/work/final/report", "--from", start) != []
+
+
 def test_opens_are_recorded_on_request(cluster, top):
     """Only where a directory asks for that, also those that a mount serves from its cache."""
     for name in ("audited", "other"):

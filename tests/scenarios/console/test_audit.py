@@ -13,6 +13,7 @@ from harness.basics import MIB
 from harness.calls import write_synced
 from scenarios.gateway.site import HOSTILE, Bucket, User, request
 
+from .access import ask, share
 from .browser import click, go, inspect
 
 LOCK = '<lockinfo xmlns="DAV:"><lockscope><exclusive/></lockscope><locktype><write/></locktype></lockinfo>'
@@ -41,6 +42,19 @@ def newest(admin):
 def put(admin, call, body, **values):
     url = f"{os.environ['DFS_CONSOLE_URL']}/api/{call}?{urllib.parse.urlencode(values)}&replace"
     assert request("PUT", url, body, {"X-DFS-Console": "1", "Cookie": admin.cookie}).status == 200
+
+
+def test_a_search_by_path_follows_renames_and_finds_links(admin, user, home):
+    before = newest(admin)
+    write_synced(home / "draft", b"text")
+    ask(user, "POST", "withdraw-link", id=share(user, "/draft")["id"])
+    (home / "draft").rename(home / "report")
+    (home / "twin").hardlink_to(home / "report")
+
+    draft, twin = f"/{home.name}/draft", f"/{home.name}/twin"
+    expected = [("create", draft), ("write", draft), ("admin", draft), ("admin", draft), ("rename", draft), ("link", twin)]
+    for name in ("draft", "report", "twin"):
+        assert events(admin, before, below=f"/{home.name}/{name}") == expected
 
 
 @pytest.mark.parametrize("way", ["console", "pieces", "s3", "multipart", "webdav", "locked"])

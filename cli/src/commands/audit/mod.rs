@@ -5,15 +5,16 @@ mod verify;
 
 use crate::admin::KeyFile;
 use crate::context::Context;
-use crate::error::{CliError, print_error};
+use crate::error::{About, CliError, print_error};
 use crate::format::{actor_cells, field};
 use crate::output::json_line;
 use crate::typed_path::{self, Needs};
 use crate::{Result, arguments, format, json};
-use dfs_client::audit_events::{Event, Events};
-use dfs_client::v1::{AuditRecord, ReadAuditRequest, Timestamp};
+use dfs_client::audit_events::{Event, Events, Trail};
+use dfs_client::v1::{ReadAuditRequest, Timestamp};
 use dfs_env::duration;
 use dfs_proto::monitor::chain;
+use dfs_proto::token::ClusterKey;
 use pages::Pages;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -22,7 +23,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
-    /// Only this path of the cluster and everything below it; it need not exist any more
+    /// Only this path of the cluster and everything below it; it need not exist any more. Without --follow,
+    /// also the same files under their other names, and their share links
     #[arg(long)]
     path: Option<PathBuf>,
     /// Only the requests of this identity
@@ -77,14 +79,9 @@ fn normalized(path: &Path) -> PathBuf {
 }
 
 impl Args {
-    fn selects(&self, record: &AuditRecord) -> bool {
-        let is_below = |dir| {
-            [&record.path, &record.new_path]
-                .iter()
-                .any(|path| Path::new(OsStr::from_bytes(path)).starts_with(dir))
-        };
+    fn selects(&self, trail: Option<&Trail>, Event { number, record, .. }: &Event) -> bool {
         let actor = record.actor.as_ref();
-        self.path.as_ref().is_none_or(is_below)
+        trail.is_none_or(|trail| trail.matches(*number, record))
             && self.identity.as_ref().is_none_or(|name| actor.is_some_and(|actor| actor.identity == *name))
             && (self.uid.is_none() || self.uid == actor.and_then(|actor| actor.uid))
     }
@@ -118,16 +115,46 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
 
     let request =
         ReadAuditRequest { from: args.from, since_ms, follow: args.follow, ..ReadAuditRequest::default() };
+    let trail = match &args.path {
+        Some(path) => Some(trail_of(context, key.as_ref(), &request, path.as_os_str().as_bytes()).await?),
+        None => None,
+    };
+
     let mut events = Events::new(!(args.raw || args.follow || context.output.json));
-    let result = read(context, &args, Pages::new(context, key, request), &mut events).await;
+    let result = read(context, &args, trail.as_ref(), Pages::new(context, key, request), &mut events).await;
 
     // What was read before a failure is printed too.
     events.end();
-    let printed = print(context, &args, &mut events);
+    let printed = print(context, &args, trail.as_ref(), &mut events);
     result.and(printed)
 }
 
-async fn read(context: &Context, args: &Args, mut pages: Pages<'_>, events: &mut Events) -> Result {
+/// A followed log is a feed of one place, so it does not go after what leaves that.
+async fn trail_of(
+    context: &Context,
+    key: Option<&ClusterKey>,
+    request: &ReadAuditRequest,
+    path: &[u8],
+) -> Result<Trail> {
+    let mut trail = Trail::new(path);
+    while trail.needs_pass() && !request.follow {
+        let request = ReadAuditRequest { path: path.to_vec().into(), ..request.clone() };
+        let mut pages = Pages::new(context, key.cloned(), request);
+        while let Some((page, _)) = pages.next().await? {
+            trail.learn(&page).about("the audit log")?;
+        }
+        trail.end_pass();
+    }
+    Ok(trail)
+}
+
+async fn read(
+    context: &Context,
+    args: &Args,
+    trail: Option<&Trail>,
+    mut pages: Pages<'_>,
+    events: &mut Events,
+) -> Result {
     let mut was_recording = true;
 
     while let Some((page, from)) = pages.next().await? {
@@ -149,15 +176,15 @@ async fn read(context: &Context, args: &Args, mut pages: Pages<'_>, events: &mut
                 events.push(number, block.time_ms, record);
             }
         }
-        print(context, args, events)?;
+        print(context, args, trail, events)?;
     }
 
     Ok(())
 }
 
-fn print(context: &Context, args: &Args, events: &mut Events) -> Result {
+fn print(context: &Context, args: &Args, trail: Option<&Trail>, events: &mut Events) -> Result {
     let mut text = String::new();
-    for event in std::iter::from_fn(|| events.pop()).filter(|event| args.selects(&event.record)) {
+    for event in std::iter::from_fn(|| events.pop()).filter(|event| args.selects(trail, event)) {
         let time = Timestamp::from_millis(event.time_ms);
         text += &if context.output.json {
             json_line(&json::AuditRecord::new(event.number, time, &event.record))?

@@ -1,9 +1,8 @@
 //! Selects events. The leader selects only by time, so the other filters apply here.
 
 use crate::console::request::{Seconds, request};
-use crate::files::is_within;
 use crate::http::Field;
-use dfs_client::audit_events::Event;
+use dfs_client::audit_events::{Event, Trail};
 
 request! {
     pub struct Scope {
@@ -21,21 +20,19 @@ request! {
         identity: String,
         /// Any part of the name of the operation, or of a step of an upload.
         op: String,
-        /// Only this path and everything below it.
-        below: Vec<u8>,
+        /// Only this path and everything below it, also under other names, and their share links.
+        pub below: Vec<u8>,
     }
 }
 
 impl Filter {
-    pub fn matches(&self, event: &Event) -> bool {
+    /// `trail`: that of the path.
+    pub fn matches(&self, trail: &Trail, event: &Event) -> bool {
         let record = &event.record;
         let is_by_identity = self.identity.is_empty()
             || record.actor.as_ref().is_some_and(|actor| actor.identity == self.identity);
         let has_op = event.folded_ops.iter().chain([&record.op]).any(|op| op.contains(&self.op));
-        let is_below = self.below.is_empty()
-            || is_within(&record.path, &self.below)
-            || is_within(&record.new_path, &self.below);
-        is_by_identity && has_op && is_below
+        is_by_identity && has_op && trail.matches(event.number, record)
     }
 }
 
@@ -58,7 +55,10 @@ mod tests {
         let mut events = Events::new(false);
         events.push(0, 0, record);
         let event = events.pop().unwrap();
-        let matches = |form| Filter::from(&Parameters::parse(form)).matches(&event);
+        let matches = |form| {
+            let filter = Filter::from(&Parameters::parse(form));
+            filter.matches(&Trail::new(&filter.below), &event)
+        };
 
         for form in ["", "identity=alice&op=name&below=/from", "below=/to/"] {
             assert!(matches(form), "{form}");

@@ -4,7 +4,7 @@ use super::filter::{Filter, Scope};
 use crate::console::request::Seconds;
 use crate::console::user::User;
 use crate::http::Failure;
-use dfs_client::audit_events::{Event, Events};
+use dfs_client::audit_events::{Event, Events, Trail};
 use dfs_client::{AuditPages, ErrorCode, FsError, FsResult, v1};
 use dfs_proto::monitor::chain;
 use std::ops::Range;
@@ -18,10 +18,33 @@ pub struct Scan {
     next_record: u64,
     events: Events,
     filter: Filter,
+    trail: Trail,
 }
 
 fn decode(stored: &[u8]) -> FsResult<v1::AuditBlock> {
     chain::decode(stored).map_err(|cause| FsError::new(ErrorCode::ErrorCorrupt, cause))
+}
+
+/// Reads these records until it knows the other names of what is at `path`.
+async fn trail_of(user: &User, path: &[u8], range: Range<u64>) -> Result<Trail, Failure> {
+    let mut trail = Trail::new(path);
+    while trail.needs_pass() {
+        let request = v1::ReadAuditRequest {
+            from: Some(range.start),
+            path: path.to_vec().into(),
+            ..Default::default()
+        };
+        let mut pages = user.admin()?.audit_pages(request).await?;
+        loop {
+            let page = pages.next_page().await?;
+            trail.learn(&page)?;
+            if page.next >= range.end {
+                break;
+            }
+        }
+        trail.end_pass();
+    }
+    Ok(trail)
 }
 
 impl Scan {
@@ -44,6 +67,8 @@ impl Scan {
         let start =
             page.blocks.first().map(|stored| decode(stored)).transpose()?.map_or(end, |block| block.first);
 
+        let trail = trail_of(user, &filter.below, start..end).await?;
+
         Ok(Self {
             range: start..end,
             is_recording: page.recording,
@@ -52,6 +77,7 @@ impl Scan {
             next_record: start,
             events: Events::new(!scope.raw),
             filter,
+            trail,
         })
     }
 
@@ -73,7 +99,7 @@ impl Scan {
         }
 
         let events = std::iter::from_fn(|| self.events.pop());
-        Ok(Some(events.filter(|event| self.filter.matches(event)).collect()))
+        Ok(Some(events.filter(|event| self.filter.matches(&self.trail, event)).collect()))
     }
 
     fn add(&mut self, block: v1::AuditBlock) -> FsResult<()> {
