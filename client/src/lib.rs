@@ -72,8 +72,8 @@ pub use config::ClientConfig;
 pub use dfs_proto::v1::{self, Attr, Cred, ErrorCode};
 pub use dfs_proto::{FsError, FsResult, InodeNo, SessionId};
 pub use facade::{
-    Admin, Delegation, File, FileLock, FileSystem, Inode, ListEntry, ListPage, OpenOptions, Replacing,
-    TEMPORARY_PREFIX,
+    Admin, Change, ChangeKind, Delegation, File, FileLock, FileSystem, Inode, ListEntry, ListPage,
+    OpenOptions, Replacing, TEMPORARY_PREFIX, Watch, WatchPosition,
 };
 
 #[doc(hidden)]
@@ -100,6 +100,6 @@ pub use vfs::{
 pub mod internal {
     pub use crate::data::read::block_cache::{BlockCache, Size as BlockCacheSize};
     pub use crate::leases::{LeasePin, LeaseTerm};
-    pub use crate::session::{Call, EnteredCall, Holding, LockKey, Process, Program, Purpose};
+    pub use crate::session::{Call, EnteredCall, Holding, LockKey, Process, Program, Purpose, on_behalf_of};
     pub use crate::vfs::{CLOSE_TIMEOUT, removals};
 }

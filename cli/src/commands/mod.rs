@@ -58,6 +58,7 @@ mod undo;
 mod user;
 mod versions;
 mod warm;
+mod watch;
 
 use crate::context::Context;
 use crate::output::Output;
@@ -163,6 +164,8 @@ enum Command {
     /// List, read and restore earlier contents of a file
     #[command(subcommand)]
     Versions(versions::Command),
+    /// Print each change below a directory, from any machine
+    Watch(watch::Args),
     /// Limit the bytes and files below directories
     #[command(subcommand)]
     Quota(quota::Command),
@@ -333,6 +336,7 @@ pub async fn run(cli: Cli) -> Result {
         Command::Quota(args) => {
             context.with_remote(async |remote| quota::run(&context, remote, args).await).await
         }
+        Command::Watch(args) => watch::run(&context, args).await,
         Command::Mirror(command) => Box::pin(mirror::run(&context, command)).await,
         Command::Status(args) => status::run(&context, args).await,
         Command::Health => health::run(&context).await,

@@ -129,6 +129,7 @@ const COMMANDS: &[(&str, Describe)] = &[
     ("versions ls", one::<Vec<Version>>),
     ("versions restore", one::<RestoredVersion>),
     ("warm", one::<Warmed>),
+    ("watch", lines::<WatchedChange>),
 ];
 
 /// What a command writes to standard output with `--json`.

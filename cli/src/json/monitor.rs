@@ -162,13 +162,50 @@ impl ClientWaits {
 pub struct UserRates {
     /// The user.
     pub uid: u64,
+    /// Its name on this machine, or else its number.
+    pub user: String,
     #[serde(flatten)]
     pub rates: Rates,
 }
 
 impl UserRates {
     pub fn new(reply: &v1::TopReply, row: &v1::TopRow) -> Self {
-        Self { uid: row.id, rates: Rates::new(reply, row.activity) }
+        Self { uid: row.id, user: user_of(row), rates: Rates::new(reply, row.activity) }
+    }
+}
+
+/// The name of the user that a row is about.
+pub fn user_of(row: &v1::TopRow) -> String {
+    u32::try_from(row.id).map_or_else(|_| row.id.to_string(), format::accounts::user_name)
+}
+
+/// A change at or below a watched directory.
+#[derive(Serialize, JsonSchema)]
+pub struct WatchedChange {
+    /// With `--from`, a watch resumes after this change.
+    pub position: String,
+    /// When the cluster stored it.
+    pub time: Time,
+    /// `create`, `write`, `attributes`, `rename`, `exchange`, `remove` or `missed`.
+    pub op: &'static str,
+    /// The path at that time. It begins with the directory as it was typed.
+    pub path: Name,
+    /// The other path of a `rename` or an `exchange`. Null otherwise.
+    pub new_path: Option<Name>,
+    /// Whether it concerns a directory.
+    pub is_dir: bool,
+}
+
+impl From<&dfs_client::Change> for WatchedChange {
+    fn from(change: &dfs_client::Change) -> Self {
+        Self {
+            position: change.position.to_string(),
+            time: Time::new(change.time),
+            op: change.kind.name(),
+            path: Name::new(&change.path),
+            new_path: change.new_path.as_deref().map(Name::new),
+            is_dir: change.is_dir,
+        }
     }
 }
 

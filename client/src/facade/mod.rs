@@ -18,6 +18,7 @@ mod restore;
 mod sharing;
 pub mod transfer;
 pub mod tree;
+mod watch;
 
 pub use admin::Admin;
 pub use delegation::Delegation;
@@ -27,6 +28,7 @@ pub use inode::Inode;
 pub use lock::FileLock;
 pub use operations::{AuditPages, MasterProbe};
 pub use publish::TEMPORARY_PREFIX;
+pub use watch::{Change, ChangeKind, Watch, WatchPosition};
 
 use crate::{Client, ClientConfig, Removal, settings};
 use bytes::Bytes;

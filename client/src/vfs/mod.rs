@@ -278,6 +278,15 @@ impl Client {
         self.inner.session.leader()
     }
 
+    /// The session, for a call to its leader that is not one of its requests.
+    pub(crate) fn leader_session(&self) -> Arc<Session> {
+        Arc::clone(&self.inner.session)
+    }
+
+    pub(crate) fn operation_timeout(&self) -> Option<Duration> {
+        self.inner.config.operation_timeout
+    }
+
     fn start_atime_task(&self) {
         // A weak reference: the last clone of the client ends the task.
         let inner = Arc::downgrade(&self.inner);

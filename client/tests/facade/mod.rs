@@ -1,5 +1,7 @@
 //! The path-based facade: files, listings, bad paths and permissions.
 
+mod watch;
+
 use crate::support::{Cluster, ROOT, Shape, new, root, user};
 use dfs_client::v1::{self, Kind};
 use dfs_client::{Client, ClientConfig, Cred, ErrorCode, FileSystem, FsResult, InodeNo, OpenOptions};

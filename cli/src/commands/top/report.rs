@@ -57,7 +57,7 @@ pub fn tables(reply: &TopReply) -> [String; 5] {
 
     [
         rate_table(&reply.clients, "CLIENT", client),
-        rate_table(&reply.users, "UID", |row| row.id.to_string()),
+        rate_table(&reply.users, "USER", json::user_of),
         rate_table(&reply.directories, "DIRECTORY", |row| format::name(&row.name)),
         table(
             &[">    QUEUE", ">READ/S", ">WRITE/S", ">DISK READ", ">DISK WRITE", "STATE", "CHUNK DAEMON"],
