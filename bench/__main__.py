@@ -15,7 +15,7 @@ from harness.sandbox import Sandbox, isolate_mounts
 from testrunner import scenarios, tools
 
 from . import rounds, table
-from .features import disks, erasure, gateway, history, image, tenants
+from .features import disks, erasure, gateway, history, image, tenants, watch
 from .options import Options, matches, parse
 from .processes import ORDINARY, TEAM, Failure
 from .suites import everyday, many_mounts, micro, programs, round_trips, scale_out, shared, two_mounts
@@ -36,6 +36,7 @@ SUITES = {
 FEATURES = {
     "history": history.measure,
     "tenants": tenants.measure,
+    "watch": watch.measure,
     "disks": disks.measure,
     "image": image.measure,
     "gateway": gateway.measure,

@@ -31,6 +31,7 @@ SUITES = {
 FEATURES = {
     "history": "the cost of snapshots, du, trash and quotas",
     "tenants": "the latency beside a busy identity, and the cost of empty quotas",
+    "watch": "the delay of dfs watch, and its cost to a writer",
     "disks": "storage classes, fair shares and limits, on disks of a limited speed",
     "image": "the space and read speed of an image after ten random overwrites",
     "gateway": "S3 and WebDAV against dfs get and put; listings and memory",

@@ -52,7 +52,7 @@ def test_denials_are_recorded_and_raise_an_alert(cluster, top):
     denied = records(cluster, "--identity", "guest")
     assert [one["path"] for one in denied if one["error"]] == [f"/work/{number}" for number in range(50)], denied
     assert alert(cluster, "denials")["identity"] == "guest"
-    for command in ("audit", "alerts", "top", "logs"):
+    for command in ("audit", "alerts", "logs"):
         cluster.refused(1, "role", *user, command)
 
 

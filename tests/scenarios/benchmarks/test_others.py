@@ -22,6 +22,7 @@ CASES = {
     "round_trips": (["--round-trips"], "shared_unlock"),
     "history": (["--history"], "snapshot_create"),
     "tenants": (["--tenants"], "mkdir_on_the_busy_mount"),
+    "watch": (["--watch"], "writer_stalled_watcher"),
     "disks": (["--disks"], "synced_1MiB_hdd"),
     "image": (["--image", "--replicas", 1], "sequential read"),
     "gateway": (["--gateway"], "the listings too"),
