@@ -32,7 +32,8 @@ impl Filter {
         let is_by_identity = self.identity.is_empty()
             || record.actor.as_ref().is_some_and(|actor| actor.identity == self.identity);
         let has_op = event.folded_ops.iter().chain([&record.op]).any(|op| op.contains(&self.op));
-        is_by_identity && has_op && trail.matches(event.number, record)
+        let is_on_trail = self.below == b"/" || trail.matches(event.number, record);
+        is_by_identity && has_op && is_on_trail
     }
 }
 
