@@ -266,6 +266,7 @@ impl Command {
                 | Self::Versions(_)
                 | Self::Quota(_)
                 | Self::Top(_)
+                | Self::Watch(_)
                 | Self::Bench(_)
         )
     }
