@@ -25,10 +25,14 @@ Watcher = subprocess.Popen[bytes]
 @contextlib.contextmanager
 def watching(cluster: Local, output: int) -> Iterator[Watcher]:
     command = [str(cluster.programs / "dfs"), "--json", "watch", "/"]
-    with subprocess.Popen(command, stdout=output, stderr=subprocess.PIPE, bufsize=0, env=os.environ | cluster.environment) as watcher:
+    with cluster.admin.entered():
+        watcher = subprocess.Popen(command, stdout=output, stderr=subprocess.PIPE, bufsize=0, env=os.environ | cluster.environment)
+
+    with watcher:
         try:
-            if watcher.stderr is None or b"watching" not in watcher.stderr.readline():
-                raise Failure("dfs watch has not begun")
+            first_line = watcher.stderr.readline() if watcher.stderr else b""
+            if b"watching" not in first_line:
+                raise Failure(f"dfs watch has not begun: {first_line.decode()}")
             yield watcher
             if watcher.poll() is not None:
                 raise Failure("dfs watch has ended")

@@ -6,8 +6,8 @@ from harness.loopback import Cluster
 class SecureCluster(Cluster):
     """Commands and plain mounts act as the admin."""
 
-    def __init__(self, sandbox):
-        super().__init__(sandbox, 1, 1, {"replicas": 1, "authentication": "required"})
+    def __init__(self, sandbox, masters=1):
+        super().__init__(sandbox, masters, 1, {"replicas": 1, "authentication": "required"})
         for role in ("admin", "chunkd"):
             self.run("dfs-master", "credential", role, "--role", role, "--config", self.config("master-1"), "--out", self.home / role)
 

@@ -1,7 +1,7 @@
 """A cluster that two users and a confined machine share, for the tests of what each of them may observe."""
 
 from harness.basics import run
-from harness.loopback import Cluster
+from scenarios.everyday.secure_cluster import SecureCluster
 
 ANN, BEN = 1001, 1002
 
@@ -14,11 +14,11 @@ def shell(uid, directory, script):
     run(*shell_command(uid, script), cwd=directory)
 
 
-class Lab(Cluster):
+class Lab(SecureCluster):
     """/home has the private directories of ann and ben, /shared is open to all, and /tenant is a machine's root."""
 
     def __init__(self, sandbox, masters=1):
-        super().__init__(sandbox, masters, 1, {"replicas": 1, "authentication": "optional"})
+        super().__init__(sandbox, masters)
         self.up()
         self.top = self.mount()
         script = f"""
@@ -35,7 +35,7 @@ class Lab(Cluster):
     def identity(self, name, *options):
         """The options that make dfs use a new identity."""
         path = self.home / "conf" / f"{name}.credential"
-        self.as_admin("access", "create", name, *options, "--out", path)
+        self.dfs("access", "create", name, *options, "--out", path)
         return "--credential", path
 
     def mount_tenant(self):

@@ -128,7 +128,7 @@ def test_it_ends_with_the_access(lab):
     assert removed.summary() == ["remove /shared/removed/last", "remove /shared/removed"]
     assert lab.json("alerts") == []
 
-    lab.as_admin("access", "revoke", "ann")
+    lab.dfs("access", "revoke", "ann")
     shell(0, lab.top, "mkdir shared/later")
     status, errors = revoked.end()
     assert status == 1 and "revoked" in errors

@@ -1,7 +1,11 @@
 //! Tests of I17: each change has one record, and the hash chain shows any damage.
 
 use super::*;
+use crate::audit::feed::Feed;
 use crate::audit::read;
+use crate::audit::viewer::Viewer;
+use crate::feature_level::batch_version;
+use dfs_proto::FeatureLevel;
 use dfs_proto::monitor::chain;
 
 fn audited(w: &World, op: mutation::Op) -> v1::Command {
@@ -56,4 +60,79 @@ fn the_state_check_finds_any_changed_or_missing_block() {
         w.kv.apply(&write_set([(key, Some(stored))])).unwrap();
         w.check();
     }
+}
+
+fn world_at(level: FeatureLevel) -> World {
+    let mut w = World::over(MemKv::new(), 1_000_000);
+    let init = v1::Init {
+        hash_key: bytes::Bytes::from_static(b"0123456789abcdef"),
+        replicas: 3,
+        chunk_size: CHUNK,
+        level: level.get(),
+        ..v1::Init::default()
+    };
+    let system = |op| {
+        let body = Some(command::Body::System(v1::System { op: Some(op) }));
+        w.run_as_of(batch_version(level), v1::Command { now: Some(w.now()), body, ..Default::default() })
+    };
+
+    system(system::Op::Init(init));
+    let opened = system(system::Op::OpenSession(v1::OpenSession::default()));
+    let Applied::System(v1::SystemAnswer { body: Some(system_answer::Body::Session(session)) }) = opened
+    else {
+        panic!("{opened:?}");
+    };
+    w.session = session;
+    w
+}
+
+/// The paths of all changes that a user sees.
+fn watched(w: &World, uid: u32) -> Vec<bytes::Bytes> {
+    let cred = user(uid);
+    let mut viewer = Viewer::new(&w.kv, InodeNo::ROOT, &cred).unwrap();
+    let from = Some(v1::WatchPosition::default());
+    let (mut feed, _) =
+        Feed::begin(&w.kv, &mut viewer, InodeNo::ROOT, bytes::Bytes::new(), from).unwrap().unwrap();
+    feed.advance(&w.kv, &mut viewer).unwrap().events.into_iter().map(|event| event.path).collect()
+}
+
+#[test]
+fn places_begin_at_level_8() {
+    for (level, places) in [(FeatureLevel::V7, 0), (FeatureLevel::V8, 1)] {
+        let w = world_at(level);
+        body(w.run_as_of(batch_version(level), create(&w, "a"))).unwrap();
+
+        let block = chain::decode(&read::page(&w.kv, 0).unwrap().blocks[0]).unwrap();
+        assert_eq!(block.records[0].places.len(), places);
+    }
+}
+
+#[test]
+fn a_place_has_the_rights_of_its_moment_within_a_batch() {
+    let w = world_at(FeatureLevel::V8);
+    let dir = w.make(&root(), ROOT, "d", Kind::Dir, 0o755).unwrap().ino;
+    let file = |name| audited(&w, mutation::Op::Create(new(dir, name, Kind::File, 0o644)));
+    let chmod = |mode| {
+        audited(&w, mutation::Op::SetAttr(v1::SetAttr { ino: dir, mode: Some(mode), ..Default::default() }))
+    };
+
+    let commands = vec![file("before"), chmod(0o700), file("secret"), chmod(0o755), file("after")];
+    w.kv.apply(&apply(&w.kv, &v1::Batch { version: BATCH_VERSION, commands }).unwrap().0).unwrap();
+    assert_eq!(watched(&w, 1000), ["d/before", "d", "d", "d/after"]);
+}
+
+#[test]
+fn an_acl_that_is_too_long_to_record_counts_as_it_is_now() {
+    const NO_ID: u32 = u32::MAX;
+    let w = world_at(FeatureLevel::V8);
+    let dir = w.make(&root(), ROOT, "d", Kind::Dir, 0o700).unwrap().ino;
+    let mut entries = vec![(0x01, 7, NO_ID)];
+    entries.extend((1000..1300).map(|uid| (0x02, 5, uid)));
+    entries.extend([(0x04, 0, NO_ID), (0x10, 5, NO_ID), (0x20, 0, NO_ID)]);
+    w.set_xattr(&root(), dir, "system.posix_acl_access", &permissions::acl_bytes(&entries)).unwrap();
+
+    body(w.run(audited(&w, mutation::Op::Create(new(dir, "f", Kind::File, 0o644))))).unwrap();
+    assert!(read::state(&w.kv).unwrap().bytes < 200);
+    assert_eq!(watched(&w, 1000), ["d/f"]);
+    assert!(watched(&w, 2000).is_empty());
 }

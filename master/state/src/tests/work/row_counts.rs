@@ -11,14 +11,14 @@ const BLOCK: u64 = 4096;
 
 /// One log entry a line: the reads of the leader's estimate, plus every master's reads, and its writes.
 const EXPECTED: &str = "\
-50 mkdir: 1 + 255 reads, 257 writes
-50 create: 1 + 206 reads, 256 writes
-50 commit: 0 + 206 reads, 256 writes
-50 rename: 51 + 306 reads, 354 writes
-50 unlink: 51 + 232 reads, 432 writes
-50 rmdir: 51 + 282 reads, 482 writes
+50 mkdir: 1 + 256 reads, 257 writes
+50 create: 1 + 207 reads, 256 writes
+50 commit: 0 + 208 reads, 256 writes
+50 rename: 51 + 307 reads, 354 writes
+50 unlink: 51 + 233 reads, 432 writes
+50 rmdir: 51 + 283 reads, 482 writes
 50 reap: 0 + 101 reads, 101 writes
-1 synced write: 2 + 10 reads, 10 writes
+1 synced write: 2 + 12 reads, 10 writes
 ";
 
 struct Meter {
