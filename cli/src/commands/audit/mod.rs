@@ -30,8 +30,8 @@ pub struct Args {
     /// Only the requests of this identity
     #[arg(long, value_name = "NAME")]
     identity: Option<String>,
-    /// Only the requests of this user
-    #[arg(long)]
+    /// Only the requests of this user, by name or number
+    #[arg(long, value_parser = format::accounts::parse_uid)]
     uid: Option<u32>,
     /// Begin this long ago, such as 1h, or at a time in UTC, such as 2026-11-21 or "2026-11-21 06:00:00"
     #[arg(long, value_name = "TIME", value_parser = since)]
