@@ -137,6 +137,9 @@ pub const SESSION_TTL_MS: u64 = 20_000;
 /// How long a session may take to give a lease back without committing anything of the inode meanwhile; then
 /// it is cut off.
 pub const RECALL_MS: u64 = 10_000;
+/// The most ranges in a request for quota credit.
+pub const CREDIT_RANGES_MAX: usize = 1024;
+
 /// The most separate ranges in a range lease, and the most that one request asks for ahead.
 pub const LEASE_RANGES_MAX: usize = 16_384;
 pub const RANGES_AHEAD_MAX: u32 = 1024;

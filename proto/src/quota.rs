@@ -14,6 +14,8 @@ pub enum Account {
     All,
     User(u32),
     Group(u32),
+    /// Has no files. Its quota applies to each user who has none in the same directory.
+    EachUser,
 }
 
 impl Account {
@@ -24,6 +26,7 @@ impl Account {
             Self::All => 0,
             Self::User(uid) => 1 << 32 | u64::from(uid),
             Self::Group(gid) => 2 << 32 | u64::from(gid),
+            Self::EachUser => 3 << 32,
         }
     }
 
@@ -34,6 +37,7 @@ impl Account {
             (0, 0) => Some(Self::All),
             (1, uid) => Some(Self::User(uid)),
             (2, gid) => Some(Self::Group(gid)),
+            (3, 0) => Some(Self::EachUser),
             _ => None,
         }
     }
@@ -45,18 +49,19 @@ impl fmt::Display for Account {
             Self::All => f.write_str("a directory"),
             Self::User(uid) => write!(f, "user {uid}"),
             Self::Group(gid) => write!(f, "group {gid}"),
+            Self::EachUser => f.write_str("each user"),
         }
     }
 }
 
 impl v1::AccountUsage {
-    /// The bytes that count in a quota.
+    /// The sizes of all names, with xattrs and open files without a name. A quota limits `counted_bytes`.
     #[must_use]
     pub fn used_bytes(&self) -> u64 {
         self.named().bytes.saturating_add(self.extra_bytes)
     }
 
-    /// The files and directories that count in a quota.
+    /// All names, and open files without one. A quota limits `counted_files`.
     #[must_use]
     pub fn used_files(&self) -> u64 {
         self.named().files + self.named().directories + self.unnamed_files
@@ -74,11 +79,11 @@ mod tests {
     proptest::proptest! {
         #[test]
         fn numbers_round_trip_and_keep_the_order(uid: u32, gid: u32) {
-            let accounts = [Account::All, Account::User(uid), Account::Group(gid)];
+            let accounts = [Account::All, Account::User(uid), Account::Group(gid), Account::EachUser];
             let numbers = accounts.map(Account::number);
             assert!(accounts.is_sorted() && numbers.is_sorted());
             assert_eq!(numbers.map(Account::from_number), accounts.map(Some));
-            assert_eq!(Account::from_number(numbers[2] + (1 << 32)), None);
+            assert_eq!(Account::from_number(numbers[3] + 1), None);
         }
     }
 }

@@ -8,7 +8,9 @@ use dfs_proto::limits::{DIR_PAGE_MAX, NAME_MAX};
 use dfs_proto::posix::acl::{self, Acl};
 use dfs_proto::quota::Account;
 use dfs_proto::v1::tree_query::Topic;
-use dfs_proto::v1::{Attr, DirPage, ErrorCode, FsStats, Kind, Quota, SetAttr, TreeReport, tree_change};
+use dfs_proto::v1::{
+    AccountUsage, Attr, DirPage, ErrorCode, FsStats, Kind, Quota, SetAttr, TreeReport, tree_change,
+};
 use dfs_proto::{FsError, FsResult, InodeNo};
 
 /// A file or directory that a user has reached by a path. Its methods fail with `ErrorAccess` or
@@ -193,6 +195,23 @@ impl Inode {
         let ino = self.ino();
         to_completion(async move { fs.client.force_quota(&fs.cred, ino, Account::All, quota, None).await })
             .await
+    }
+
+    /// The quotas of all accounts at and below it, with what they count.
+    pub async fn quotas(&self) -> FsResult<Vec<AccountUsage>> {
+        self.fs.client.quotas(&self.fs.cred, self.ino()).await
+    }
+
+    /// The bytes below a directory that its quota counts.
+    pub async fn counted_bytes(&self) -> FsResult<u64> {
+        let all = Account::All..=Account::All;
+        let mut entries = self.fs.client.usage_by_account(&self.fs.cred, self.ino(), all).await?;
+        Ok(entries.pop().unwrap_or_default().counted_bytes)
+    }
+
+    /// Fails with the refusal of a quota above it that leaves the user fewer bytes or files.
+    pub async fn check_quotas(&self, bytes: u64, files: u64) -> FsResult<()> {
+        self.fs.client.check_quotas(&self.fs.cred, self.ino(), bytes, files).await
     }
 
     /// Its usage, or the quotas at and below it.

@@ -215,8 +215,9 @@ impl History<'_> {
         // Another owner's file frees nothing in the quotas of this one's user and group.
         let has_same_owner = |old: &Attr| (old.uid, old.gid) == (new.uid, new.gid);
         let Some(old) = self.find(target).await?.filter(has_same_owner) else { return Ok(false) };
+        let allocated = |file: &Attr| file.size.min(file.blocks.saturating_mul(512));
         let is_within_quota = space.free_bytes > 0 && space.free_files != Some(0);
-        Ok(is_within_quota && new.size <= space.free_bytes.saturating_add(old.size))
+        Ok(is_within_quota && allocated(&new) <= space.free_bytes.saturating_add(allocated(&old)))
     }
 
     /// Adds the inode flags of `source`. Call it last: some forbid further changes.

@@ -96,7 +96,7 @@ pub struct User {
     pub teams: Vec<String>,
     /// The home's path.
     pub home: String,
-    /// The bytes in the home.
+    /// The bytes that the home's quota counts.
     pub used_bytes: u64,
     /// Their limit.
     pub quota: Option<u64>,
@@ -318,7 +318,7 @@ impl Users {
             teams: teams_of(&cred, teams),
             cred,
             home,
-            used_bytes: tree.usage.unwrap_or_default().bytes,
+            used_bytes: dir.counted_bytes().await?,
             quota: tree.quota.and_then(|quota| quota.bytes),
             has_identity,
         }))

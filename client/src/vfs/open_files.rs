@@ -2,6 +2,7 @@
 
 use super::HandleErrors;
 use super::ops::file::WalIndex;
+use super::quota_credit::RangeCredit;
 use super::sharing::WritePattern;
 use crate::data::read::ReadState;
 use crate::session::{Fence, Fences};
@@ -148,9 +149,10 @@ pub(super) struct FileState {
     /// It was read since a write last asked for a lease.
     pub was_read: AtomicBool,
     pub write_pattern: Mutex<WritePattern>,
-    /// The size up to which its quotas let it grow under the current write lease; the maximum if it has no
-    /// credit of its own.
+    /// The size up to which its quotas let it be written under the current write lease; the maximum if it has
+    /// no credit of its own.
     pub credit: AtomicU64,
+    pub range_credit: RangeCredit,
     /// The generation of the write window that does not apply to it, because its own quotas are far.
     pub exempt_from: AtomicU64,
     pub keeps_versions: AtomicBool,
@@ -231,6 +233,7 @@ impl OpenFiles {
                 was_read: AtomicBool::new(false),
                 write_pattern: Mutex::default(),
                 credit: AtomicU64::new(u64::MAX),
+                range_credit: RangeCredit::default(),
                 exempt_from: AtomicU64::new(0),
                 keeps_versions: AtomicBool::new(false),
                 modified: AtomicBool::new(false),

@@ -36,7 +36,8 @@ impl PeriodicJob for Upkeep {
                 let default = SetTrash { seconds: Some(master.settings.trash.as_secs()) };
                 change_tree(&self.0, InodeNo::ROOT, tree_change::Op::SetTrash(default)).await?;
             } else if recount::is_pending(&*namespace.kv(), &cluster)? {
-                propose_step(namespace, tree_step::Op::CountUsage(v1::CountUsage {})).await?;
+                let count = v1::CountUsage { link_key: master.env.random() };
+                propose_step(namespace, tree_step::Op::CountUsage(count)).await?;
                 COUNTING.add(1);
             } else if release::is_pending(&*namespace.kv())? {
                 propose_step(namespace, tree_step::Op::ReleaseHistory(v1::ReleaseHistory {})).await?;

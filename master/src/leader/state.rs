@@ -97,6 +97,7 @@ pub async fn load_or_init_cluster(master: &MasterContext) -> LeaderResult<v1::Cl
         root_gid: master.settings.root_owner.1,
         trash_s: master.settings.trash.as_secs(),
         level: level.get(),
+        link_key: master.env.random(),
     };
     master
         .system(system::Op::Init(init))

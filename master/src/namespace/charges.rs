@@ -59,7 +59,8 @@ pub fn contended_inode(namespace: &Namespace, op: &Op) -> Option<InodeNo> {
     };
 
     let fits = |size: u64| {
-        let growth = size.saturating_sub(size_of(ino));
+        let written = [v1::ByteRange { start: 0, end: size }];
+        let growth = crate::state::allocation::of(&*kv, InodeNo(ino), &written).unwrap_or_default().growth;
         let limits = usage::limits(&*kv, InodeNo(ino)).unwrap_or_default();
         limits.iter().all(|limit| limit.free_bytes().is_none_or(|free| growth <= free / limit.names))
     };

@@ -79,6 +79,7 @@
 //! 4c   seconds since 1970, the key of 4b       nothing: the handovers by age
 //! 60   moved directory, directory              the key of its last entry that is adopted, from level 8
 //! 61   removed directory, account              KeptSettings, from level 8: only as history rows
+//! 62   generation, directory, account          GuestRow, from level 8
 //! ```
 
 use dfs_proto::{ByteOffset, ChunkId, FeatureLevel, InodeNo, NodeId, SessionId};
@@ -151,6 +152,7 @@ pub mod tag {
     pub const HANDOVER_BY_AGE: u8 = 0x4c;
     pub const ADOPTION: u8 = 0x60;
     pub const KEPT_SETTINGS: u8 = 0x61;
+    pub const GUESTS: u8 = 0x62;
 }
 
 /// A half-open range of keys: the first is included, the second is not.

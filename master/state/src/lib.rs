@@ -55,6 +55,7 @@ pub use kv::{Kv, MemKv, WriteSet, write_set};
 pub use ops::automatic_backups;
 pub use ops::chunks::compact::by_extent as moves_by_extent;
 pub use ops::chunks::defragment::kept_by_snapshots;
+pub use ops::data::allocation;
 pub use ops::data::replication_factor::of as replication_factor_of;
 pub use ops::dormancy;
 pub use ops::history::trim;

@@ -1,8 +1,8 @@
 //! Preallocation: the ranges of a file that fallocate(2) has covered, from feature level 2.
 //!
-//! They reserve no space. They only make `st_blocks` count their holes, as it counts the unwritten extents of
-//! a local file system. A write inside a range changes one counter and splits nothing, so the inode's row
-//! stays small.
+//! They reserve no space. They make `st_blocks` and quotas count their holes, like the unwritten extents of a
+//! local file system. A write inside a range changes one counter and splits nothing, so the inode's row stays
+//! small.
 
 use dfs_proto::v1;
 use std::ops::Range;
@@ -44,7 +44,7 @@ impl Preallocation {
     }
 
     /// How many bytes of `range` are preallocated.
-    fn overlap(&self, range: &Range<u64>) -> u64 {
+    pub fn overlap(&self, range: &Range<u64>) -> u64 {
         let parts = self.ranges.iter().map(|own| len(&(own.start.max(range.start)..own.end.min(range.end))));
         parts.fold(0, u64::saturating_add)
     }

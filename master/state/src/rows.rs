@@ -249,6 +249,9 @@ pub struct Inode {
     /// See `ops/edits.rs`.
     pub is_overwritten: bool,
     pub backdated_edits: u64,
+    /// See `usage/links/copies.rs`.
+    pub is_uncounted: bool,
+    pub uncounted_copy: Option<InodeNo>,
     /// Not stored. A mirror must follow its source also where the copy is immutable or append-only.
     pub ignores_flags: bool,
 }
@@ -272,6 +275,8 @@ impl Inode {
             object_lock: None,
             is_overwritten: false,
             backdated_edits: 0,
+            is_uncounted: false,
+            uncounted_copy: None,
             ignores_flags: false,
         }
     }
@@ -296,6 +301,8 @@ impl Inode {
             object_lock: row.object_lock,
             is_overwritten: row.is_overwritten,
             backdated_edits: row.backdated_edits,
+            is_uncounted: row.is_uncounted,
+            uncounted_copy: (row.uncounted_copy != 0).then_some(InodeNo(row.uncounted_copy)),
             ignores_flags: false,
         })
     }
@@ -317,6 +324,8 @@ impl Inode {
             object_lock: self.object_lock,
             is_overwritten: self.is_overwritten,
             backdated_edits: self.backdated_edits,
+            is_uncounted: self.is_uncounted,
+            uncounted_copy: self.uncounted_copy.unwrap_or(InodeNo(0)).get(),
         }
     }
 
@@ -382,8 +391,13 @@ impl Inode {
         }
     }
 
+    /// The bytes that are written or preallocated.
+    pub fn allocated(&self) -> u64 {
+        self.mapped.get().saturating_add(self.preallocation.unwritten())
+    }
+
     /// The correct value of `attr.blocks`.
     pub fn blocks(&self) -> u64 {
-        self.mapped.get().saturating_add(self.preallocation.unwritten()).div_ceil(512)
+        self.allocated().div_ceil(512)
     }
 }

@@ -91,12 +91,15 @@ impl Estimator {
 
                 // It may move a tree, with a counter for each owner, and then checks for a loop.
                 let mut rows = 1;
+                let mut walk = 0;
                 for moved in
                     super::footprint::touched(kv, op)?.into_iter().filter(|ino| ![from, to].contains(ino))
                 {
-                    rows += spilled_counters(&usage::row(tx, moved)?);
+                    let row = usage::row(tx, moved)?;
+                    rows += spilled_counters(&row);
+                    walk += walked_rows(&row);
                 }
-                Ok(work + ENTRY.min(ROW * rows * (self.depths[&from] + self.depths[&to])))
+                Ok(work + ENTRY.min(ROW * (walk + rows * (self.depths[&from] + self.depths[&to]))))
             }
             Op::Link(link) => {
                 for created in &mut self.created {
@@ -170,6 +173,13 @@ impl Estimator {
 
 fn spilled_counters(row: &v1::DirectoryRow) -> u64 {
     row.ledgers.iter().map(|ledger| ledger.spilled).sum()
+}
+
+/// A tree with outside links is walked if it enters or leaves a quota.
+fn walked_rows(row: &v1::DirectoryRow) -> u64 {
+    let counters = row.ledgers.iter().flat_map(|ledger| &ledger.counters);
+    let names = counters.filter(|counter| counter.balance != 0).map(|all| all.files + all.directories);
+    names.max().unwrap_or(0).min(ROWS_MAX as u64)
 }
 
 /// The slices and other items that a mutation changes.

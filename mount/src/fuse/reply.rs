@@ -13,6 +13,7 @@ use crate::kernel_cache::names::NameReply;
 use crate::procfs;
 use dfs_client::FsError;
 use dfs_client::internal::{Call, on_behalf_of};
+use dfs_env::LogRateLimit;
 use dfs_proto::v1::{Attr, ErrorCode, Kind};
 use dfs_proto::{FsResult, InodeNo};
 use dfs_telemetry::trace::Span;
@@ -79,9 +80,18 @@ impl<R: ErrorReply> Responder<R> {
     }
 
     fn send_error(&self, error: &FsError, refuse: impl FnOnce(R, Errno)) -> bool {
+        static QUOTA_REFUSALS: LogRateLimit = LogRateLimit::new();
+
         Span::current().fail(error.code);
         if is_fault(error.code) {
             tracing::warn!(%error, "a request failed");
+        }
+
+        // A program sees only EDQUOT.
+        if error.code == ErrorCode::ErrorQuota
+            && let Some(suppressed) = QUOTA_REFUSALS.now()
+        {
+            tracing::warn!(%error, suppressed, "a quota refused a request");
         }
         self.send(|reply| refuse(reply, errno(error.code)))
     }

@@ -101,6 +101,7 @@ impl answer::Body {
             | Self::Failure(_)
             | Self::Tree(_)
             | Self::Credit(_)
+            | Self::RangeCredit(_)
             | Self::WaitUs(_)
             | Self::Quotas(_)
             | Self::Inos(_) => Vec::new(),

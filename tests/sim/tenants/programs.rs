@@ -7,7 +7,7 @@ use crate::mishaps::Outcome;
 use dfs_client::{File, FileSystem, OpenOptions};
 use dfs_master::state::Kv;
 use dfs_proto::v1::tree_change::Op;
-use dfs_proto::v1::{ErrorCode, Schedule, SetAttr, SetTrash, TrashKeys};
+use dfs_proto::v1::{ErrorCode, Quota, Schedule, SetAttr, SetTrash, TrashKeys};
 use dfs_proto::{FsResult, InodeNo};
 use futures::future::join_all;
 use rand::rngs::SmallRng;
@@ -81,6 +81,9 @@ impl Program {
         self.fs.mkdir(self.member.path("brief"), 0o755).await?;
         self.change("brief", Op::SetTrash(SetTrash { seconds: Some(3) })).await?;
         self.change("brief", Op::SetSchedule(Schedule { hourly: 1, ..Schedule::default() })).await?;
+        if self.fs.cred().is_root() {
+            self.change("brief", Op::SetQuota(Quota { bytes: Some(self.member.quota), files: None })).await?;
+        }
 
         let steps = self.member.quota / QUOTA_PER_STEP;
         let mass_change_at = self.random.random_range(0..steps);
@@ -143,6 +146,8 @@ impl Program {
                 self.change("", site::snapshot("own")).await
             }
             6 | 7 => self.save(name, length).await,
+            8 => self.link(name).await,
+            9 => self.write_after_hole(name).await,
             _ => {
                 self.remove(name).await?;
                 self.save(name, length).await
@@ -189,6 +194,24 @@ impl Program {
 
         let file = self.fs.open(self.member.path(name), OpenOptions::new().write(true)).await?;
         let written = file.write_at(margin as u64, &data[middle]).await;
+        written.and(file.close().await)
+    }
+
+    /// The link stays, and so becomes the file's only name.
+    async fn link(&self, name: &str) -> FsResult<()> {
+        let dir = self.fs.inode(self.member.path("brief")).await?;
+        unless(ErrorCode::ErrorNotFound, dir.unlink(b"link").await)?;
+        dir.link(&self.fs.inode(self.member.path(name)).await?, b"link").await.map(drop)
+    }
+
+    async fn write_after_hole(&mut self, name: &'static str) -> FsResult<()> {
+        let data = self.files.entry(name).or_default();
+        let offset = data.len() + 100;
+        data.resize(offset, 0);
+        data.push(1);
+
+        let file = self.fs.open(self.member.path(name), OpenOptions::new().write(true)).await?;
+        let written = file.write_at(offset as u64, &[1]).await;
         written.and(file.close().await)
     }
 

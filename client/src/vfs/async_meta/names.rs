@@ -3,6 +3,7 @@
 use super::{Operand, OrWait, require};
 use crate::vfs::ClientState;
 use crate::vfs::ops::namespace::is_dir;
+use crate::vfs::quota_credit::most_counted;
 use dfs_env::defect::{self, Defect};
 use dfs_proto::InodeNo;
 use dfs_proto::limits::LINK_MAX;
@@ -269,7 +270,7 @@ impl ClientState {
     /// quotas first.
     fn may_move(&self, file: Attr) -> bool {
         let file = self.overlaid(file);
-        self.may_charge(&file, file.size)
+        self.may_charge(&file, most_counted(&file))
     }
 
     /// An inode that may lose a name. If that is its last name and the file is not open here, the operation

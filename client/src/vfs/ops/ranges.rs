@@ -68,6 +68,7 @@ impl Client {
         }
 
         inner.flush_if_dirty(file.ino).await?;
+        file.state.drop_credit();
         let touched = Touched::inode(file.ino);
         let (finished, answer) = inner.change(cred, mutation::Op::Fallocate(change), touched).await;
         inner.data.forget_layout(file.ino);
@@ -222,6 +223,7 @@ impl Client {
         let inner = &self.inner;
         inner.flush_if_dirty(from.ino).await?;
         inner.flush_if_dirty(to.ino).await?;
+        to.state.drop_credit();
 
         let change = v1::CopyRange {
             from: from.ino.get(),

@@ -21,6 +21,29 @@ impl Client {
         self.or_last_space(cred, ino, self.ask_for_space(cred, ino)).await
     }
 
+    /// Checks that the quotas above an inode leave a user so many bytes and files. Nothing is reserved.
+    pub(crate) async fn check_quotas(
+        &self,
+        cred: &v1::Cred,
+        ino: InodeNo,
+        bytes: u64,
+        files: u64,
+    ) -> FsResult<()> {
+        let query = v1::TreeQuery {
+            ino: ino.get(),
+            topic: v1::tree_query::Topic::Space.into(),
+            needed_bytes: bytes,
+            needed_rows: files,
+            ..v1::TreeQuery::default()
+        };
+
+        match self.inner.master.query(cred, query::Op::Tree(query)).await {
+            // Its creation is still in flight.
+            Err(error) if error.code == v1::ErrorCode::ErrorStale => Ok(()),
+            answer => answer.map(drop),
+        }
+    }
+
     async fn ask_for_space(&self, cred: &v1::Cred, ino: InodeNo) -> FsResult<v1::FsStats> {
         let query = v1::TreeQuery {
             ino: ino.get(),

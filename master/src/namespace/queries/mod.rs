@@ -515,8 +515,10 @@ fn run_query(link: &SessionLink, cred: &Cred, query: &Query) -> Answer {
             if reads {
                 add_tokens(link, query, &mut answer);
             }
-            if let (Some(query::Op::Tree(op)), Some(Body::StatFs(stats))) = (&query.op, &mut answer.body) {
-                quotas::limit_stats(link, cred, InodeNo(op.ino), stats);
+            if let (Some(query::Op::Tree(op)), Some(Body::StatFs(stats))) = (&query.op, &mut answer.body)
+                && let Err(refusal) = quotas::limit_stats(link, cred, op, stats)
+            {
+                answer = failed(refusal);
             }
 
             if let (

@@ -1,17 +1,19 @@
-//! Credit: a size up to which one file may grow, reserved for as long as its write lease lasts.
+//! Credit: bytes that one file may add to its quotas, reserved for as long as its write lease lasts.
 
-use super::ledger::{Credit, RECALLS, committed_size, or_none};
-use super::table::{BYTES, QuotaId};
+use super::ledger::{Credit, RECALLS, or_none};
+use super::table::BYTES;
 use super::windows::may_buffer;
 use crate::leader::NotLeading;
 use crate::namespace::link::SessionLink;
 use crate::namespace::reply::{Done, answer, failed, reply};
 use crate::namespace::state::Namespace;
 use crate::namespace::{charges, write_barrier};
-use crate::state::usage::{self, Limit};
+use crate::state::allocation::{self, Allocation};
+use crate::state::usage::{self, Limit, Unit};
+use dfs_proto::limits::CREDIT_RANGES_MAX;
 use dfs_proto::v1::answer::Body;
-use dfs_proto::v1::{self, ErrorCode};
-use dfs_proto::{FsError, InodeNo};
+use dfs_proto::v1::{self, ByteRange, ErrorCode};
+use dfs_proto::{FsError, FsResult, InodeNo};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,31 +29,52 @@ const WRITE_BACK_WAIT: Duration = Duration::from_millis(250);
 
 /// A quota that leaves too little, and the files whose credit is in the way.
 struct Shortage {
-    quota: QuotaId,
+    limit: Box<Limit>,
     rivals: Vec<InodeNo>,
     /// The write would fit if nothing were promised to others.
     is_reclaimable: bool,
 }
 
-/// The credit that comes with a new write lease. None: it needs none.
-pub fn initial_credit(link: &SessionLink, ino: InodeNo) -> Option<u64> {
-    (!may_buffer(link, ino)).then(|| reserve(link, ino, None).map_or(0, |size| size.min(CREDIT_MAX)))
+/// What a file may write.
+#[derive(Clone, Copy)]
+struct Grant {
+    allocation: Allocation,
+    /// Beyond the request.
+    extra: u64,
 }
 
-/// Reserves a size for a file. `wanted`: the least that helps; None: the lease is new.
-fn reserve(link: &SessionLink, ino: InodeNo, wanted: Option<u64>) -> Result<u64, Shortage> {
+impl Grant {
+    /// The size up to which it may write, if that says it all.
+    fn size(&self) -> u64 {
+        let Allocation { covered_to, growth, .. } = self.allocation;
+        covered_to.saturating_add(growth).saturating_add(self.extra).min(CREDIT_MAX)
+    }
+}
+
+/// The credit that comes with a new write lease. None: it needs none.
+pub fn initial_credit(link: &SessionLink, ino: InodeNo) -> Option<u64> {
+    if may_buffer(link, ino) {
+        return None;
+    }
+    Some(match reserve(link, ino, &[]) {
+        Ok(Some(grant)) => grant.size(),
+        Ok(None) => CREDIT_MAX,
+        Err(_) => 0,
+    })
+}
+
+/// Reserves what these writes add to a file's quotas. Without any, the lease is new. None: no quota is near.
+fn reserve(link: &SessionLink, ino: InodeNo, writes: &[ByteRange]) -> Result<Option<Grant>, Shortage> {
     let kv = link.namespace.kv();
+    // Files before usage: a commit in between counts twice, never not at all.
+    let allocation = or_none(allocation::of(&*kv, ino, writes));
+    let growth = allocation.growth;
+
     let mut ledger = link.namespace.quotas.ledger.lock();
     ledger.prune(&link.namespace);
-
-    // Sizes before usage: a commit in between counts twice, never not at all.
     let others = ledger.credits.iter().filter(|(other, _)| **other != ino);
-    let unused: Vec<_> = others
-        .map(|(ino, credit)| (*ino, credit, credit.size.saturating_sub(committed_size(&*kv, *ino))))
-        .collect();
-    let size = committed_size(&*kv, ino);
+    let unused: Vec<_> = others.map(|(ino, credit)| (*ino, credit, credit.unused(&*kv, *ino))).collect();
     let limits = or_none(usage::limits(&*kv, ino));
-    let growth = wanted.unwrap_or(0).saturating_sub(size);
 
     let mut extra = u64::MAX;
     for limit in &limits {
@@ -65,11 +88,9 @@ fn reserve(link: &SessionLink, ino: InodeNo, wanted: Option<u64>) -> Result<u64,
                 rivals.push(*other);
             }
         }
-        let left = (free / limit.names).checked_sub(growth).ok_or(Shortage {
-            quota: limit.id(),
-            rivals,
-            is_reclaimable,
-        })?;
+        let Some(left) = (free / limit.names).checked_sub(growth) else {
+            return Err(Shortage { limit: Box::new(*limit), rivals, is_reclaimable });
+        };
         extra = extra.min(left / FREE_SHARE).min(total / LIMIT_SHARE);
     }
 
@@ -78,25 +99,33 @@ fn reserve(link: &SessionLink, ino: InodeNo, wanted: Option<u64>) -> Result<u64,
         ledger.reservations.get(link.session, limit.id()).is_some_and(|held| held.window(BYTES).is_none())
     };
     if limits.iter().all(is_far) {
-        return Ok(u64::MAX);
+        return Ok(None);
     }
 
+    // A size cannot be taken back: another write may be using it.
     let has_same_quotas =
         |credit: &&Credit| credit.limits.iter().map(Limit::id).eq(limits.iter().map(Limit::id));
-    let held = wanted.and(ledger.credits.get(&ino)).filter(has_same_quotas).map_or(0, |credit| credit.size);
-    let size = (size + growth).saturating_add(extra).clamp(held, CREDIT_MAX);
-    ledger.credits.insert(ino, Credit { session: link.session, size, limits });
-    Ok(size)
+    let needed = allocation.bytes.saturating_add(growth);
+    if allocation.counts_holes
+        && !writes.is_empty()
+        && let Some(held) = ledger.credits.get(&ino).filter(has_same_quotas)
+    {
+        extra = extra.max(held.bytes.saturating_sub(needed));
+    }
+
+    ledger.credits.insert(ino, Credit { session: link.session, bytes: needed.saturating_add(extra), limits });
+    Ok(Some(Grant { allocation, extra }))
 }
 
 /// Takes back what is promised of a quota. Bounded: a session that returns no leases expires.
 async fn reclaim(namespace: &Arc<Namespace>, shortage: Shortage) -> Result<(), NotLeading> {
+    let quota = shortage.limit.id();
     let mut released = namespace.quotas.released.subscribe();
     let has_reservations = || {
         let mut ledger = namespace.quotas.ledger.lock();
-        ledger.exhausted.insert(shortage.quota, namespace.now() + EXHAUSTED);
-        ledger.release_all(namespace, shortage.quota);
-        ledger.reservations.holders(shortage.quota).next().is_some()
+        ledger.exhausted.insert(quota, namespace.now() + EXHAUSTED);
+        ledger.release_all(namespace, quota);
+        ledger.reservations.holders(quota).next().is_some()
     };
     while has_reservations() {
         let _in_time = tokio::time::timeout(EXHAUSTED / 2, released.changed()).await;
@@ -104,37 +133,66 @@ async fn reclaim(namespace: &Arc<Namespace>, shortage: Shortage) -> Result<(), N
     write_barrier::recall(namespace, shortage.rivals).await
 }
 
+fn granted(take: &v1::TakeCredit, grant: Option<Grant>) -> Body {
+    match grant {
+        None => Body::Credit(u64::MAX),
+        Some(grant) if grant.allocation.counts_holes || take.ranges.is_empty() => Body::Credit(grant.size()),
+        Some(Grant { allocation, extra }) => {
+            Body::RangeCredit(v1::RangeCredit { size: allocation.covered_to, spare: extra })
+        }
+    }
+}
+
 /// Answers a request for more credit.
 pub async fn take_credit(link: Arc<SessionLink>, seq: u64, take: v1::TakeCredit) -> Result<Done, NotLeading> {
+    let answer = credit_for(&link, &take).await?.map_or_else(failed, answer);
+    Ok(Done::Reply(reply(seq, answer)))
+}
+
+async fn credit_for(link: &SessionLink, take: &v1::TakeCredit) -> Result<FsResult<Body>, NotLeading> {
+    if take.ranges.len() > CREDIT_RANGES_MAX {
+        return Ok(Err(FsError::new(ErrorCode::ErrorInvalid, "too many ranges in a request for credit")));
+    }
+
     let ino = InodeNo(take.ino);
+    let whole = [ByteRange { start: 0, end: take.size }];
+    let writes = if take.ranges.is_empty() { &whole[..] } else { &take.ranges };
+
     let mut wait = charges::Wait::default();
     let mut recalls = 0;
     loop {
         // Without the lease there is no credit. The client takes the lease and asks again.
-        let has_lease = link.namespace.tables().leases.writer(ino) == Some(link.session);
-        let shortage = match if has_lease { reserve(&link, ino, Some(take.size)) } else { Ok(0) } {
-            Ok(size) => return Ok(Done::Reply(reply(seq, answer(Body::Credit(size))))),
+        if link.namespace.tables().leases.writer(ino) != Some(link.session) {
+            return Ok(Ok(Body::Credit(0)));
+        }
+        let shortage = match reserve(link, ino, writes) {
+            Ok(grant) => return Ok(Ok(granted(take, grant))),
             Err(shortage) => shortage,
         };
 
+        let quota = shortage.limit.id();
         let has_other_writers = || {
             link.namespace
                 .quotas
                 .ledger
                 .lock()
                 .reservations
-                .holders(shortage.quota)
+                .holders(quota)
                 .any(|holder| holder != link.session)
         };
         recalls += 1;
-        if shortage.is_reclaimable && recalls <= RECALLS {
+        if shortage.is_reclaimable && take.never_waits {
+            // The write goes ahead. Those to whom the space was promised learn that as soon as possible.
+            let namespace = Arc::clone(&link.namespace);
+            tokio::spawn(tokio::time::timeout(EXHAUSTED, async move { reclaim(&namespace, shortage).await }));
+            return Ok(Ok(Body::Credit(0)));
+        } else if shortage.is_reclaimable && recalls <= RECALLS {
             reclaim(&link.namespace, shortage).await?;
-        } else if recalls == 1 && has_other_writers() {
+        } else if recalls == 1 && !take.never_waits && has_other_writers() {
             // Their removals may be on the way.
             write_barrier::write_back(&link.namespace, WRITE_BACK_WAIT).await;
         } else if !wait.for_closes(&link.namespace, ino).await? {
-            let text = format!("{}'s quota on bytes would be exceeded", shortage.quota.1);
-            return Ok(Done::Reply(reply(seq, failed(FsError::new(ErrorCode::ErrorQuota, text)))));
+            return Ok(Err(super::refusal(link, &shortage.limit, Unit::Bytes)));
         }
     }
 }

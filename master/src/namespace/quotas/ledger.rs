@@ -6,7 +6,7 @@ use crate::namespace::leases::table::Kind;
 use crate::namespace::state::Namespace;
 use crate::namespace::write_barrier;
 use crate::state::usage::Limit;
-use crate::state::{self, Kv};
+use crate::state::{Kv, allocation};
 use dfs_proto::{InodeNo, SessionId};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -27,10 +27,10 @@ pub struct Quotas {
     pub(super) released: watch::Sender<()>,
 }
 
-/// The size up to which a file may grow while its write lease lasts.
+/// What a file may come to count while its write lease lasts.
 pub struct Credit {
     pub session: SessionId,
-    pub size: u64,
+    pub bytes: u64,
     pub limits: Vec<Limit>,
 }
 
@@ -47,8 +47,10 @@ pub fn or_none<T: Default>(read: io::Result<T>) -> T {
     read.map_err(|error| store_failed("reading quotas", &error)).unwrap_or_default()
 }
 
-pub fn committed_size(kv: &dyn Kv, ino: InodeNo) -> u64 {
-    or_none(state::attr(kv, ino)).map_or(0, |attr| attr.size)
+impl Credit {
+    pub fn unused(&self, kv: &dyn Kv, ino: InodeNo) -> u64 {
+        self.bytes.saturating_sub(or_none(allocation::counted_bytes(kv, ino)))
+    }
 }
 
 pub fn free(limit: &Limit) -> Limited {
@@ -69,7 +71,7 @@ impl Ledger {
     pub fn unreserved(&self, kv: &dyn Kv, limit: &Limit) -> Option<Limited> {
         let unused = self.credits.iter().filter_map(|(ino, credit)| {
             let same = credit.limits.iter().find(|theirs| theirs.id() == limit.id())?;
-            Some(credit.size.saturating_sub(committed_size(kv, *ino)).saturating_mul(same.names))
+            Some(credit.unused(kv, *ino).saturating_mul(same.names))
         });
         let credit = [unused.fold(0, u64::saturating_add), 0];
 

@@ -18,12 +18,27 @@ use super::link::SessionLink;
 use crate::chunks::classes;
 use crate::leader::store_failed;
 use crate::state;
-use crate::state::usage::{self, Limit};
-use dfs_proto::InodeNo;
+use crate::state::usage::{self, Limit, Unit};
 use dfs_proto::v1::{self, FsStats};
+use dfs_proto::{FsError, FsResult, InodeNo};
+
+/// Names the quota, its limit and what it leaves.
+fn refusal(link: &SessionLink, limit: &Limit, unit: Unit) -> FsError {
+    let refusal = limit.refusal(&*link.namespace.kv(), unit, link.rule.root());
+    refusal.unwrap_or_else(|_| v1::ErrorCode::ErrorQuota.into())
+}
 
 /// Makes statfs show an inode's class, and the nearest limits above it.
-pub fn limit_stats(link: &SessionLink, cred: &v1::Cred, ino: InodeNo, stats: &mut FsStats) {
+///
+/// # Errors
+/// If a quota leaves less than the query needs.
+pub fn limit_stats(
+    link: &SessionLink,
+    cred: &v1::Cred,
+    query: &v1::TreeQuery,
+    stats: &mut FsStats,
+) -> FsResult<()> {
+    let ino = InodeNo(query.ino);
     if let Ok(Some(attr)) = state::attr(&*link.namespace.kv(), ino) {
         classes::space::limit_stats(&link.namespace.chunks, &attr, stats);
     }
@@ -31,6 +46,14 @@ pub fn limit_stats(link: &SessionLink, cred: &v1::Cred, ino: InodeNo, stats: &mu
     let limits = usage::limits_for(&*link.namespace.kv(), ino, cred)
         .map_err(|error| store_failed("reading quotas", &error))
         .unwrap_or_default();
+
+    for limit in &limits {
+        for (unit, needed) in [(Unit::Bytes, query.needed_bytes), (Unit::Files, query.needed_rows)] {
+            if limit.free(unit).is_some_and(|free| needed > free) {
+                return Err(refusal(link, limit, unit));
+            }
+        }
+    }
 
     if let Some((total, used)) =
         limits.iter().filter_map(|limit| Some((limit.quota.bytes?, limit.usage.bytes))).min()
@@ -49,4 +72,5 @@ pub fn limit_stats(link: &SessionLink, cred: &v1::Cred, ino: InodeNo, stats: &mu
         stats.free_files = Some(free);
         stats.files = used;
     }
+    Ok(())
 }

@@ -143,7 +143,11 @@ impl Growth {
     pub fn applied(self, link: &SessionLink, result: &Attr, is_async: bool) {
         let namespace = &link.namespace;
         let [bytes, names] = self.amount;
-        let bytes = if self.adds_file { bytes.max(result.size) } else { bytes };
+        let bytes = if self.adds_file {
+            bytes.max(result.size).max(result.blocks.saturating_mul(512))
+        } else {
+            bytes
+        };
 
         // The stream's first mutation is a sample too.
         let weight = bytes.clamp(SAMPLE_BYTES / SAMPLE_OPERATIONS, SAMPLE_BYTES);

@@ -1,6 +1,6 @@
 //! Protected hard links: the rule of Linux's `fs.protected_hardlinks`, for clients without a kernel in front.
 //!
-//! A file counts in the quotas above each of its names. A stranger's link could thus stop its owner's writes.
+//! A file counts in each quota that holds a name of it. A stranger's link could thus stop its owner's writes.
 
 use crate::kv::{Kv, Tx};
 use crate::permissions::{self, READ, WRITE};

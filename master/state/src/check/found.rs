@@ -14,6 +14,7 @@ use crate::retention;
 use crate::rows::{Inode, corrupt, decode, number};
 use crate::sort::{Combiner, Proto, Table, Workspace};
 use crate::usage::allowance::keys::{Item, account, account_in};
+use crate::usage::links::guests::{self, Guests};
 use crate::usage::{Totals, allowance, ledger, owner_quotas};
 use dfs_proto::monitor::chain;
 use dfs_proto::posix::dir_cookie;
@@ -64,6 +65,8 @@ tables! {
     policies: u64,
     /// Ledger, directory, account and counter.
     spilled_counters: (u64, u64, u64, Totals),
+    /// Generation, directory, account and counter.
+    guests: (u64, u64, u64, Guests),
     /// Orphan and directory.
     orphan_charges: (u64, u64),
     /// A directory, once for each quota of a user or group.
@@ -372,6 +375,10 @@ impl Found {
             Some(tag::COUNTER) => {
                 let (account, totals) = ledger::read_counter(&decode(key, value)?)?;
                 tables.spilled_counters.push(&(at(0)?, at(1)?, account.number(), totals));
+            }
+            Some(tag::GUESTS) => {
+                let (account, counter) = guests::read_row(key, value)?;
+                tables.guests.push(&(at(0)?, at(1)?, account.number(), counter));
             }
             Some(tag::ORPHAN_CHARGE) => {
                 tables.orphan_charges.push(&(at(0)?, decode::<v1::OrphanChargeRow>(key, value)?.dir));

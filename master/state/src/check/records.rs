@@ -4,10 +4,12 @@
 use crate::ops::data::replication_factor;
 use crate::rows::Inode;
 use crate::sort::{Proto, record};
+use crate::usage::links::guests::Guests;
 use crate::usage::{Totals, Weight};
 use dfs_proto::v1::{ClusterRow, ExtentRow, Kind, PreallocationRow, SliceRow};
 
-record!(Totals: bytes, stored_bytes, files, directories, extra_bytes, unnamed_files);
+record!(Totals: bytes, stored_bytes, files, directories, extra_bytes, unnamed_files, named_bytes, unnamed_bytes, further_bytes, further_names, balance);
+record!(Guests: bytes, files);
 record!(ExtentRow: length, has_first, first_ino, first_offset, others, dead);
 
 record! {
@@ -33,6 +35,8 @@ record! {
         pub extra_bytes: u64,
         /// Its bytes in [`Totals`], if they are not its size.
         pub counted_bytes: Option<u64>,
+        /// The data that a quota counts, if that is not its size.
+        pub counted_data: Option<u64>,
         pub preallocation: Option<Proto<PreallocationRow>>,
         /// The mapped bytes, if they are not its size.
         pub sparse: Option<u64>,
@@ -74,6 +78,7 @@ impl InodeFacts {
             xattr_bytes: inode.xattr_bytes,
             extra_bytes: totals.extra_bytes as u64,
             counted_bytes: unless_equal(totals.bytes as u64, attr.size),
+            counted_data: unless_equal((totals.named_bytes - totals.extra_bytes) as u64, attr.size),
             preallocation: inode.preallocation.to_row().map(Proto),
             sparse: unless_equal(inode.mapped.get(), attr.size),
             version: attr.version,
@@ -101,6 +106,10 @@ impl InodeFacts {
         self.nlink == 0 && !self.is_retained
     }
 
+    pub const fn has_several_names(&self) -> bool {
+        self.nlink > 1 && !self.is_dir()
+    }
+
     pub fn mapped(&self) -> u64 {
         self.sparse.unwrap_or(self.size)
     }
@@ -112,7 +121,8 @@ impl InodeFacts {
             files: (!self.is_dir()).into(),
             directories: self.is_dir().into(),
             extra_bytes: self.extra_bytes.into(),
-            unnamed_files: 0,
+            named_bytes: i128::from(self.counted_data.unwrap_or(self.size)) + i128::from(self.extra_bytes),
+            ..Totals::default()
         };
         Weight { uid: self.uid, gid: self.gid, totals }
     }

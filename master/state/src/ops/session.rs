@@ -74,7 +74,7 @@ pub fn init(s: &mut ApplyContext<'_>, op: &v1::Init) {
     s.tx.put_inode(&Inode::new(attr, Bytes::new()));
 
     if FeatureLevel::of(op.level).min(s.level()) >= FeatureLevel::V4 {
-        accounting::init(s, op.trash_s);
+        accounting::init(s, op);
     }
 }
 

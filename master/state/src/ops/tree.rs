@@ -43,6 +43,7 @@ pub fn change(s: &mut ApplyContext<'_>, by: &Caller<'_>, change: &v1::TreeChange
         },
         Some(Op::SetTrash(op)) => policy::set_trash(s, by, &inode, op.seconds)?,
         Some(Op::TakePlace(op)) => identity_roots::take_place(s, by, &inode, *op)?,
+        Some(Op::SetUncounted(op)) => usage::links::copies::set_uncounted(s, by, inode, *op)?,
         Some(Op::SetAuditOpens(on)) => policy::set_audit_opens(s, by, &inode, *on)?,
         Some(Op::SetVersions(count)) => versions::set(s, by, inode, *count)?,
         Some(Op::KeepVersion(op)) => return versions::closed(s, inode, op.before_restore),
@@ -54,7 +55,7 @@ pub fn change(s: &mut ApplyContext<'_>, by: &Caller<'_>, change: &v1::TreeChange
 
 pub fn step(s: &mut ApplyContext<'_>, step: &v1::TreeStep) -> OpResult<TreeReport> {
     match &step.op {
-        Some(tree_step::Op::CountUsage(_)) => usage::recount::step(s)?,
+        Some(tree_step::Op::CountUsage(op)) => usage::recount::step(s, *op)?,
         Some(tree_step::Op::ReviewCharges(op)) => accounting::review_charges(s, op)?,
         Some(tree_step::Op::ReleaseHistory(_)) => release::step(s)?,
         Some(tree_step::Op::IndexTrash(_)) => history::trash::index::step(s)?,

@@ -85,7 +85,7 @@ fn another_clients_create_gives_no_right_to_its_inode() {
 fn with_tenant() -> (World, u64) {
     let w = World::new();
     while cluster_row(&w.kv).unwrap().unwrap().tree.is_none_or(|tree| !tree.ready) {
-        let count = v1::tree_step::Op::CountUsage(v1::CountUsage {});
+        let count = v1::tree_step::Op::CountUsage(v1::CountUsage::default());
         w.system(system::Op::TreeStep(v1::TreeStep { op: Some(count) })).unwrap();
     }
     let tenant = dir(&w, ROOT, "tenant");

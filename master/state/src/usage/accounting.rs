@@ -3,6 +3,8 @@
 
 use super::deltas::{Deltas, Rule};
 use super::ledger::Ledger;
+use super::links::shifts::{Move, Shifts};
+use super::links::{self, Relinked, Side, copies, guests};
 use super::totals::{Totals, Weight};
 use super::{charges, depth, policy};
 use crate::context::ApplyContext;
@@ -10,8 +12,8 @@ use crate::keys::{self, NO_PARENT, tag};
 use crate::kv::{Changes, Key};
 use crate::rows::{Inode, OpResult, number, refused};
 use bytes::Bytes;
-use dfs_proto::InodeNo;
-use dfs_proto::v1::{self, ErrorCode, ParentIndex, TreeState, command, mutation};
+use dfs_proto::v1::{self, ErrorCode, LinkState, ParentIndex, TreeState, command, mutation, tree_change};
+use dfs_proto::{FeatureLevel, InodeNo};
 use std::collections::BTreeMap;
 use std::io;
 
@@ -35,12 +37,21 @@ struct Postings {
     own: Vec<Posting>,
     /// The links of directories that were added (true) or removed.
     directory_links: Vec<(Key, bool)>,
+    relinked: Vec<Relinked>,
 }
 
 impl Postings {
     fn add_at_link(&mut self, link: &[u8], weight: Weight) -> io::Result<()> {
         self.own.push(Posting { link: Key::from_slice(link), dir: InodeNo(number(link, 1)?), weight });
         Ok(())
+    }
+
+    fn change_at_link(&mut self, link: &[u8], old: Weight, new: Weight) -> io::Result<()> {
+        if old.accounts() == new.accounts() {
+            return self.add_at_link(link, Weight { totals: new.totals + -old.totals, ..new });
+        }
+        self.add_at_link(link, -old)?;
+        self.add_at_link(link, new)
     }
 
     /// Moves an orphan's charge. `old`: what it counted; `wanted`: its new directory and weight.
@@ -75,24 +86,48 @@ impl Postings {
             *arrivals.entry((number(link, 0)?, number(link, 1)?)).or_default() +=
                 if *is_added { 1 } else { -1 };
         }
-        for ((child, dir), count) in arrivals {
+        for (&(child, dir), &count) in &arrivals {
             for _ in 0..count.abs() {
                 deltas.add_contents(s, InodeNo(dir), InodeNo(child), count > 0)?;
             }
         }
 
         deltas.propagate(s)?;
+
+        // An exchange with a file can change which name of that file is the first, inside the moved directory.
+        // That has gone to its old parent.
+        if !self.relinked.is_empty() {
+            for ((child, dir), count) in arrivals.into_iter().filter(|(_, count)| *count != 0) {
+                deltas.pass_on(s, InodeNo(dir), InodeNo(child), count > 0)?;
+            }
+        }
         Ok(deltas)
     }
 
-    fn commit(self, s: &mut ApplyContext<'_>, rule: Rule) -> OpResult<()> {
+    fn moves(&self) -> io::Result<Vec<Move>> {
+        let mut moves = Vec::new();
+        for (old, _) in self.directory_links.iter().filter(|(_, is_added)| !is_added) {
+            for (new, _) in self.directory_links.iter().filter(|(_, is_added)| *is_added) {
+                let [dir, from] = [number(old, 0)?, number(old, 1)?].map(InodeNo);
+                let to = InodeNo(number(new, 1)?);
+                if number(new, 0)? == dir.get() && from != to {
+                    moves.push(Move { dir, from, to });
+                }
+            }
+        }
+        Ok(moves)
+    }
+
+    /// `root`: the directory that the caller is confined to.
+    fn commit(self, s: &mut ApplyContext<'_>, rule: Rule, root: InodeNo) -> OpResult<()> {
         if self.own.is_empty() {
             return Ok(());
         }
 
         let in_force = Ledger::in_force(s.tree());
         let in_force = self.deltas(s, in_force, rule)?;
-        in_force.check_quotas(s)?;
+        let shifts = Shifts::of_command(s, &self.relinked, &self.moves()?)?;
+        in_force.check_quotas(s, &shifts.in_force, root)?;
         let recount = Ledger::of_recount(s.tree()).map(|ledger| self.deltas(s, ledger, rule)).transpose()?;
 
         // The cached directory rows have no rollback, so nothing is refused from here on.
@@ -100,6 +135,7 @@ impl Postings {
         for deltas in all() {
             deltas.apply(s)?;
         }
+        shifts.apply(s)?;
 
         let mut new_links = BTreeMap::new();
         for (link, is_added) in &self.directory_links {
@@ -112,6 +148,9 @@ impl Postings {
             } else {
                 let row = s.directories.get(&s.tx, dir)?;
                 all().try_for_each(|deltas| deltas.ledger.forget(&mut s.tx, dir, row))?;
+                if policy::has_quotas(row) {
+                    guests::forget(&mut s.tx, s.cluster.tree.get_or_insert_default(), dir)?;
+                }
                 depth::set_counted(s, dir, false)?;
                 s.directories.remove(&mut s.tx, dir);
             }
@@ -125,8 +164,10 @@ struct Accountant<'c> {
     command: &'c v1::Command,
     changes: &'c Changes,
     postings: Postings,
-    /// The old and the new weight of each changed inode.
+    /// The old and the new weight of each changed inode, unless it is relinked.
     weights: BTreeMap<InodeNo, (Weight, Weight)>,
+    /// Some ledger has the counters of level 8.
+    counts_files_once: bool,
 }
 
 /// Updates the counters after an operation. It is the last step of a command.
@@ -136,61 +177,141 @@ pub fn account(s: &mut ApplyContext<'_>, changes: &Changes, command: &v1::Comman
     }
 
     let rule = rule_of(s, command)?;
-    let mut xattr_growth = xattr_growth(s, changes)?;
-    let mut accountant =
-        Accountant { command, changes, postings: Postings::default(), weights: BTreeMap::new() };
-
-    // Inode rows sort before links.
-    for (key, before) in changes {
-        if key[0] == tag::INODE {
-            let ino = InodeNo(number(key, 0)?);
-            let old = before.as_ref().map(|row| s.tx.decode_inode(key, row)).transpose()?;
-            let mut new = s.tx.find_inode(ino)?;
-            if let Some((inode, growth)) = new.as_mut().zip(xattr_growth.remove(&ino)) {
-                resize_xattrs(s, inode, growth, rule)?;
-            }
-
-            accountant.orphan_changed(s, ino, old.as_ref(), new.as_ref())?;
-            new.map_or(Ok(()), |new| accountant.inode_changed(s, old.as_ref(), &new))?;
-        } else if key[0] == tag::PARENT {
-            accountant.link_changed(key, before.is_none())?;
-        }
+    let inodes = changed_inodes(s, changes)?;
+    if !inodes.iter().any(|inode| inode.old.as_ref().is_some_and(copies::is_involved)) {
+        return post(s, changes, command, rule, inodes);
     }
 
-    accountant.postings.commit(s, rule)
+    let with_copies = copies::review(s, changes, command)?;
+    let inodes = changed_inodes(s, &with_copies)?;
+
+    // Removing one of the two while it is open must not need space beside the other.
+    let is_staged = rule == Rule::Strict && !command.open_inodes.is_empty();
+    post(s, &with_copies, command, if is_staged { Rule::Staged } else { rule }, inodes)
+}
+
+/// An inode whose row a command has changed.
+struct ChangedInode {
+    ino: InodeNo,
+    old: Option<Inode>,
+}
+
+fn changed_inodes(s: &ApplyContext<'_>, changes: &Changes) -> io::Result<Vec<ChangedInode>> {
+    let read = |(key, before): (&Key, &Option<Vec<u8>>)| {
+        let old = before.as_ref().map(|row| s.tx.decode_inode(key, row)).transpose()?;
+        Ok(ChangedInode { ino: InodeNo(number(key, 0)?), old })
+    };
+    changes.iter().filter(|(key, _)| key[0] == tag::INODE).map(read).collect()
+}
+
+fn post(
+    s: &mut ApplyContext<'_>,
+    changes: &Changes,
+    command: &v1::Command,
+    rule: Rule,
+    inodes: Vec<ChangedInode>,
+) -> OpResult<()> {
+    let root = command.scope.as_ref().map_or(InodeNo::ROOT, |scope| InodeNo(scope.root));
+    let mut xattr_growth = xattr_growth(s, changes)?;
+    let mut accountant = Accountant {
+        command,
+        changes,
+        postings: Postings::default(),
+        weights: BTreeMap::new(),
+        counts_files_once: s.tree().links.is_some(),
+    };
+
+    for ChangedInode { ino, old } in inodes {
+        let mut new = s.tx.find_inode(ino)?;
+        if let Some((inode, growth)) = new.as_mut().zip(xattr_growth.remove(&ino)) {
+            resize_xattrs(s, inode, growth, rule, root)?;
+        }
+
+        accountant.orphan_changed(s, ino, old.as_ref(), new.as_ref())?;
+        new.map_or(Ok(()), |new| accountant.inode_changed(s, old.as_ref(), &new))?;
+    }
+    for (link, before) in changes.iter().filter(|(key, _)| key[0] == tag::PARENT) {
+        accountant.link_changed(link, before.is_none())?;
+    }
+
+    accountant.postings.commit(s, rule, root)
 }
 
 impl Accountant<'_> {
+    /// Leaves out what no ledger counts, so that it is no change either.
+    fn weigh(&self, inode: &Inode) -> Weight {
+        let weight = Weight::of(inode);
+        if self.counts_files_once { weight } else { Weight { totals: weight.totals.at_level_7(), ..weight } }
+    }
+
     /// Posts an inode's growth, or its change of owner, at each link that the command has left alone.
     fn inode_changed(
         &mut self,
-        s: &ApplyContext<'_>,
+        s: &mut ApplyContext<'_>,
         before: Option<&Inode>,
         inode: &Inode,
     ) -> io::Result<()> {
-        let new = Weight::of(inode);
-        let mut old = before.map_or(new, Weight::of);
+        let new = self.weigh(inode);
+        let mut old = before.map_or(new, |before| self.weigh(before));
         if !inode.is_file() {
             // Only a repair changes the rest, and the counters never followed that fault.
-            old.totals = Totals { extra_bytes: old.totals.extra_bytes, ..new.totals };
+            let Totals { extra_bytes, named_bytes, .. } = old.totals;
+            old.totals = Totals { extra_bytes, named_bytes, ..new.totals };
         }
+
+        let before = before.unwrap_or(inode);
+        if self.counts_files_once && !inode.is_dir() && before.attr.nlink.max(inode.attr.nlink) > 1 {
+            return self.relink(s, inode.ino(), (old, before.attr.nlink), (new, inode.attr.nlink));
+        }
+
         self.weights.insert(inode.ino(), (old, new));
         if old == new {
             return Ok(());
         }
 
-        let links = keys::parents_after(inode.ino(), NO_PARENT);
-        for link in s.tx.collect(&links, inode.attr.nlink as usize, |key, _| Ok(Key::from_slice(key)))? {
-            if self.changes.contains_key(&link) {
-                continue;
-            }
-            if old.accounts() == new.accounts() {
-                self.postings.add_at_link(&link, Weight { totals: new.totals + -old.totals, ..new })?;
-            } else {
-                self.postings.add_at_link(&link, -old)?;
-                self.postings.add_at_link(&link, new)?;
+        for link in links::of(&s.tx, inode.ino(), inode.attr.nlink as usize)? {
+            if !self.changes.contains_key(&link) {
+                self.postings.change_at_link(&link, old, new)?;
             }
         }
+        Ok(())
+    }
+
+    /// Posts all changes of an inode that has or had several names. `old` and `new` have its link count.
+    fn relink(
+        &mut self,
+        s: &mut ApplyContext<'_>,
+        ino: InodeNo,
+        old: (Weight, u32),
+        new: (Weight, u32),
+    ) -> io::Result<()> {
+        let (from, to) = keys::parents_after(ino, NO_PARENT);
+        let changed = self.changes.range(Key::from(from)..Key::from(to));
+        let (added, removed): (Vec<_>, Vec<_>) =
+            changed.map(|(link, _)| link.clone()).partition(|link| self.changes[link].is_none());
+        if old == new && added.is_empty() && removed.is_empty() {
+            return Ok(());
+        }
+
+        // With the same weight, only the first of the other names can count differently.
+        let wanted = if old.0 == new.0 { added.len() + 1 } else { new.1 as usize };
+        let mut kept = links::of(&s.tx, ino, wanted)?;
+        kept.retain(|link| !added.contains(link));
+
+        let old = Side::new(old.0, old.1, removed, kept.first());
+        let new = Side::new(new.0, new.1, added, kept.first());
+        let hash = links::hash(s.tree(), ino);
+        for link in &kept {
+            self.postings.change_at_link(link, old.weight_at(link, hash), new.weight_at(link, hash))?;
+        }
+        for link in &old.own {
+            self.postings.add_at_link(link, -old.weight_at(link, hash))?;
+        }
+        for link in &new.own {
+            self.postings.add_at_link(link, new.weight_at(link, hash))?;
+        }
+
+        self.postings.relinked.push(Relinked { ino, old, new });
         Ok(())
     }
 
@@ -212,14 +333,16 @@ impl Accountant<'_> {
         old: Option<&Inode>,
         new: Option<&Inode>,
     ) -> io::Result<()> {
-        let orphan = new.filter(|new| charges::is_orphan(new)).map(Weight::of);
-        let former = old.filter(|old| charges::is_orphan(old)).map(Weight::of);
+        let orphan = new.filter(|new| charges::is_orphan(new)).map(|new| self.weigh(new));
+        let former = old.filter(|old| charges::is_orphan(old)).map(|old| self.weigh(old));
         if orphan == former || !charges::are_kept(s.tree()) {
             return Ok(());
         }
 
-        let grows =
-            former.zip(orphan).is_some_and(|(old, new)| new.totals.used_bytes() > old.totals.used_bytes());
+        let grows = former.zip(orphan).is_some_and(|(old, new)| {
+            new.totals.used_bytes() > old.totals.used_bytes()
+                || new.totals.named_bytes > old.totals.named_bytes
+        });
         let is_open = old.is_none() || grows || self.command.open_inodes.contains(&ino.get());
         if former.is_none() && !is_open {
             return Ok(());
@@ -237,6 +360,9 @@ impl Accountant<'_> {
 fn rule_of(s: &mut ApplyContext<'_>, command: &v1::Command) -> io::Result<Rule> {
     let Some(command::Body::Mutation(change)) = &command.body else { return Ok(Rule::Exempt) };
     let inos = match &change.op {
+        Some(mutation::Op::Tree(v1::TreeChange { op: Some(tree_change::Op::SetUncounted(_)), .. })) => {
+            return Ok(Rule::Exempt);
+        }
         _ if !charges::are_kept(s.tree()) => [None, None],
         Some(mutation::Op::CopyRange(copy)) => [Some(copy.from), Some(copy.to)],
         Some(mutation::Op::SetAttr(set)) if set.size.is_none() => [Some(set.ino), None],
@@ -264,7 +390,13 @@ fn xattr_growth(s: &mut ApplyContext<'_>, changes: &Changes) -> io::Result<BTree
     Ok(growth)
 }
 
-fn resize_xattrs(s: &mut ApplyContext<'_>, inode: &mut Inode, growth: i64, rule: Rule) -> OpResult<()> {
+fn resize_xattrs(
+    s: &mut ApplyContext<'_>,
+    inode: &mut Inode,
+    growth: i64,
+    rule: Rule,
+    root: InodeNo,
+) -> OpResult<()> {
     inode.xattr_bytes = inode.xattr_bytes.saturating_add_signed(growth);
     s.tx.put_inode(inode);
     if growth <= 0 || rule == Rule::Exempt {
@@ -283,10 +415,11 @@ fn resize_xattrs(s: &mut ApplyContext<'_>, inode: &mut Inode, growth: i64, rule:
         }
 
         let weight = Weight::of(inode);
-        let totals = Totals { extra_bytes: weight.totals.extra_bytes, ..Totals::default() };
+        let Totals { extra_bytes, named_bytes, .. } = weight.totals;
+        let totals = Totals { extra_bytes, named_bytes, ..Totals::default() };
         let mut own = Deltas::new(Ledger::in_force(s.tree()), rule);
         own.add(inode.ino(), Weight { totals, ..weight });
-        own.check_quotas(s)?;
+        own.check_quotas(s, &guests::Changes::default(), root)?;
     }
     Ok(())
 }
@@ -305,7 +438,7 @@ pub fn review_charges(s: &mut ApplyContext<'_>, op: &v1::ReviewCharges) -> OpRes
             postings.recharge(s, ino, weight, dir.zip(weight))?;
         }
     }
-    postings.commit(s, Rule::Exempt)
+    postings.commit(s, Rule::Exempt, InodeNo::ROOT)
 }
 
 pub(super) fn set_parent(s: &mut ApplyContext<'_>, dir: InodeNo, link: &[u8]) -> io::Result<()> {
@@ -317,10 +450,15 @@ pub(super) fn set_parent(s: &mut ApplyContext<'_>, dir: InodeNo, link: &[u8]) ->
 }
 
 /// Starts the counters of a new cluster, which has nothing to count.
-pub fn init(s: &mut ApplyContext<'_>, trash_s: u64) {
+pub fn init(s: &mut ApplyContext<'_>, op: &v1::Init) {
+    let trash_s = op.trash_s;
     s.cluster.parent_index = Some(ParentIndex { complete: true, ..ParentIndex::default() });
     s.cluster.tree = Some(TreeState { ready: true, uses_trash: trash_s > 0, ..TreeState::default() });
     s.tree().ledger = s.contains_tenants().into();
+    if s.level() >= FeatureLevel::V8 {
+        s.tree().links =
+            Some(LinkState { first_ledger: 1, key: op.link_key, generation: 1, ..LinkState::default() });
+    }
     s.tx.put_row(
         super::key(InodeNo::ROOT),
         &dfs_proto::v1::DirectoryRow { trash_s: Some(trash_s), ..Default::default() },

@@ -1,14 +1,16 @@
 //! Deltas: the changes of one command to one ledger, from the directories that it touches up to the root.
 
+use super::counted::{Counted, Excess};
 use super::ledger::{self, INLINE_MAX, Ledger};
+use super::links::guests::{self, Guests};
 use super::owner_quotas;
 use super::totals::{Shares, Totals, Weight};
 use crate::context::ApplyContext;
 use crate::keys::{self, NO_PARENT};
 use crate::rows::{OpResult, refused};
-use dfs_proto::InodeNo;
 use dfs_proto::quota::Account;
-use dfs_proto::v1::{ErrorCode, Quota};
+use dfs_proto::v1::ErrorCode;
+use dfs_proto::{FeatureLevel, InodeNo};
 use std::collections::BTreeMap;
 use std::io;
 
@@ -58,6 +60,26 @@ impl Deltas {
         Ok(())
     }
 
+    /// The same for the changes below `child`, once they are propagated.
+    pub fn pass_on(
+        &mut self,
+        s: &mut ApplyContext<'_>,
+        dir: InodeNo,
+        child: InodeNo,
+        arrives: bool,
+    ) -> OpResult<()> {
+        let Some(changes) = self.by_dir.get(&child) else { return Ok(()) };
+        let signed = |(account, totals): (Account, Totals)| (account, if arrives { totals } else { -totals });
+
+        let mut passed = Self::new(self.ledger.clone(), self.rule);
+        passed.by_dir.entry(dir).or_default().merge(changes.iter().map(signed));
+        passed.propagate(s)?;
+        for (dir, shares) in passed.by_dir {
+            self.by_dir.entry(dir).or_default().merge(shares.iter());
+        }
+        Ok(())
+    }
+
     /// `mv` answers EXDEV by copying the files one by one.
     fn check_work(&self, spilled: usize) -> OpResult<()> {
         if spilled > SPILLED_MAX && self.rule != Rule::Exempt {
@@ -87,22 +109,66 @@ impl Deltas {
         Ok(())
     }
 
-    /// Refuses growth beyond a quota. What is over its quota can still shrink and be rearranged.
-    pub fn check_quotas(&self, s: &mut ApplyContext<'_>) -> OpResult<()> {
+    /// Refuses growth beyond a quota. What is over its quota can still shrink and be rearranged. `root`: the
+    /// directory that the caller is confined to.
+    pub fn check_quotas(
+        &self,
+        s: &mut ApplyContext<'_>,
+        guests: &guests::Changes,
+        root: InodeNo,
+    ) -> OpResult<()> {
         if self.rule == Rule::Exempt || !s.tree().uses_quotas {
             return Ok(());
         }
 
         for (dir, shares) in &self.by_dir {
-            let row = s.directories.get(&s.tx, *dir)?;
             for (account, delta) in shares.iter() {
-                let Some(quota) = owner_quotas::get(&s.tx, *dir, row, account)? else { continue };
-                let total = self.ledger.get(&s.tx, *dir, row, account)? + delta;
-                let is_staged = self.rule == Rule::Staged;
-                check_quota(account, quota, delta, total, is_staged)?;
+                self.check_quota(s, (*dir, account), delta, guests, root)?;
             }
         }
+        // A guest can come although an owner's totals stay the same.
+        for (id, _) in guests.iter() {
+            self.check_quota(s, id, self.delta(id), guests, root)?;
+        }
         Ok(())
+    }
+
+    fn delta(&self, (dir, account): (InodeNo, Account)) -> Totals {
+        self.by_dir.get(&dir).map(|shares| shares.get(account)).unwrap_or_default()
+    }
+
+    fn check_quota(
+        &self,
+        s: &mut ApplyContext<'_>,
+        id @ (dir, account): (InodeNo, Account),
+        delta: Totals,
+        guests: &guests::Changes,
+        root: InodeNo,
+    ) -> OpResult<()> {
+        let row = s.directories.get(&s.tx, dir)?;
+        let Some(quota) = owner_quotas::in_effect(&s.tx, dir, row, account)? else { return Ok(()) };
+        let totals = self.ledger.get(&s.tx, dir, row, account)?;
+
+        // A directory without outside links has no guests, whatever an estimate says.
+        let old_balance = self.ledger.get(&s.tx, dir, row, Account::All)?.balance;
+        let new_balance = old_balance.wrapping_add(self.delta((dir, Account::All)).balance);
+        let stored = match &s.cluster.tree {
+            Some(tree) if old_balance != 0 || new_balance != 0 => guests::in_force(&s.tx, tree, id)?,
+            _ => None,
+        };
+        let none = Some(Guests::default());
+        let old_guests = if old_balance == 0 { none } else { stored };
+        let new_guests = if new_balance == 0 { none } else { stored.map(|stored| stored + guests.get(id)) };
+
+        let before = Counted::new(&self.ledger, totals, old_guests);
+        let after = Counted::new(&self.ledger, totals + delta, new_guests);
+        let Some(unit) = before.exceeded(after, quota, self.rule == Rule::Staged) else { return Ok(()) };
+
+        let excess = Excess { dir, account, quota, unit, counted: before.of(unit) };
+        if s.level() < FeatureLevel::V8 {
+            return Err(excess.refusal_at_level_7().into());
+        }
+        Err(excess.refusal(&s.tx, &mut s.directories, root)?.into())
     }
 
     /// Returns how many counters it has changed.
@@ -117,26 +183,4 @@ impl Deltas {
         }
         Ok(changed)
     }
-}
-
-fn check_quota(
-    account: Account,
-    quota: Quota,
-    delta: Totals,
-    total: Totals,
-    is_staged: bool,
-) -> OpResult<()> {
-    let bytes = |totals: Totals| if is_staged { totals.extra_bytes } else { totals.used_bytes() };
-    for (limit, growth, total, unit) in [
-        // A staged clone must fit when it gets its name, although the sum does not grow then.
-        (quota.bytes, delta.bytes, total.bytes, "bytes"),
-        (quota.bytes, bytes(delta), bytes(total), "bytes"),
-        (quota.files, delta.used_files(), total.used_files(), "files"),
-    ] {
-        if let Some(limit) = limit.filter(|limit| growth > 0 && total > i128::from(*limit)) {
-            let text = format!("{account}'s quota of {limit} {unit} would be exceeded");
-            return refused(ErrorCode::ErrorQuota, text);
-        }
-    }
-    Ok(())
 }

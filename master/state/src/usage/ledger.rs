@@ -27,6 +27,8 @@ pub struct Ledger {
     generation: u64,
     /// The first link that it does not include yet.
     uncounted: Option<Bytes>,
+    /// Whether it has the counters of level 8.
+    pub counts_files_once: bool,
 }
 
 pub fn spilled_key(ledger: u64, dir: InodeNo, account: u64) -> Vec<u8> {
@@ -41,12 +43,17 @@ pub fn read_counter(counter: &CounterRow) -> io::Result<(Account, Totals)> {
 
 impl Ledger {
     pub fn in_force(tree: &TreeState) -> Self {
-        Self { number: tree.ledger, generation: tree.generation, uncounted: tree.uncounted.clone() }
+        Self::new(tree, tree.ledger, tree.generation, tree.uncounted.clone())
     }
 
     pub fn of_recount(tree: &TreeState) -> Option<Self> {
         let recount = tree.recount.as_ref()?;
-        Some(Self { number: recount.ledger, generation: 0, uncounted: Some(recount.uncounted.clone()) })
+        Some(Self::new(tree, recount.ledger, 0, Some(recount.uncounted.clone())))
+    }
+
+    fn new(tree: &TreeState, number: u64, generation: u64, uncounted: Option<Bytes>) -> Self {
+        let counts_files_once = tree.links.is_some_and(|links| number >= links.first_ledger);
+        Self { number, generation, uncounted, counts_files_once }
     }
 
     pub const fn is_complete(&self) -> bool {
@@ -64,7 +71,14 @@ impl Ledger {
             weight.totals.extra_bytes = 0;
             accounts = 1;
         }
-        weight.accounts().into_iter().take(accounts).map(move |account| (account, weight.totals))
+        if !self.counts_files_once {
+            weight.totals = weight.totals.at_level_7();
+        }
+
+        weight.accounts().into_iter().take(accounts).map(move |account| {
+            let balance = if account == Account::All { weight.totals.balance } else { 0 };
+            (account, Totals { balance, ..weight.totals })
+        })
     }
 
     fn part<'r>(&self, row: &'r DirectoryRow) -> Option<&'r LedgerRow> {

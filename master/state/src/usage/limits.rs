@@ -1,5 +1,6 @@
 //! The leader's view of the quotas: which of them apply to an inode, and what they leave.
 
+use super::counted::{Counted, Excess, Unit};
 use super::ledger::Ledger;
 use super::totals::{Totals, Weight, saturate};
 use super::{Directories, charges, key, owner_quotas, policies, policy};
@@ -8,9 +9,9 @@ use crate::keys::{self, NO_PARENT};
 use crate::kv::{Kv, Tx, at_one_moment};
 use crate::permissions::SET_GID;
 use crate::rows::number;
-use dfs_proto::InodeNo;
 use dfs_proto::quota::Account;
 use dfs_proto::v1::{ClusterRow, Cred, DirectoryRow, Quota, TreeState, Usage};
+use dfs_proto::{FsError, InodeNo};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
@@ -20,17 +21,42 @@ pub struct Limit {
     pub dir: InodeNo,
     pub account: Account,
     pub quota: Quota,
-    /// With xattrs and open orphans.
+    /// `bytes` and `files` are what the quota counts.
     pub usage: Usage,
-    /// How many names the inode has below `dir`.
+    /// How often the inode counts: below level 8, once for each of its names below `dir`.
     pub names: u64,
+    counted: Counted,
 }
 
 impl Limit {
-    fn new(dir: InodeNo, account: Account, quota: Quota, totals: Totals) -> Self {
-        let bytes = saturate(totals.used_bytes());
-        let files = saturate(totals.files + totals.unnamed_files);
-        Self { dir, account, quota, usage: Usage { bytes, files, ..totals.to_usage() }, names: 1 }
+    fn read(
+        tx: &Tx<'_>,
+        tree: &TreeState,
+        row: &DirectoryRow,
+        id: (InodeNo, Account),
+        quota: Quota,
+        totals: Totals,
+    ) -> io::Result<Self> {
+        let counted = Counted::read(tx, tree, row, id, totals)?;
+        let bytes = saturate(counted.bytes());
+        let files = saturate(counted.files - totals.directories);
+        let usage = Usage { bytes, files, ..totals.to_usage() };
+        Ok(Self { dir: id.0, account: id.1, quota, usage, names: 1, counted })
+    }
+
+    /// The refusal of what exceeds it, for a caller who is confined to `root`.
+    ///
+    /// # Errors
+    /// The store's.
+    pub fn refusal(&self, kv: &dyn Kv, unit: Unit, root: InodeNo) -> io::Result<FsError> {
+        let Self { dir, account, quota, counted, .. } = *self;
+        let excess = Excess { dir, account, quota, unit, counted: counted.of(unit) };
+        excess.refusal(&Tx::new(kv), &mut Directories::default(), root)
+    }
+
+    #[must_use]
+    pub fn free(&self, unit: Unit) -> Option<u64> {
+        Some(unit.limit(self.quota)?.saturating_sub(saturate(self.counted.of(unit))))
     }
 
     #[must_use]
@@ -40,15 +66,18 @@ impl Limit {
 
     #[must_use]
     pub fn free_bytes(&self) -> Option<u64> {
-        self.quota.bytes.map(|limit| limit.saturating_sub(self.usage.bytes))
+        self.free(Unit::Bytes)
     }
 
     #[must_use]
     pub fn free_files(&self) -> Option<u64> {
-        self.quota
-            .files
-            .map(|limit| limit.saturating_sub(self.usage.files).saturating_sub(self.usage.directories))
+        self.free(Unit::Files).min(self.free(Unit::Names))
     }
+}
+
+/// Whether quotas count a file by its size, as below level 8.
+pub(crate) fn counts_holes(tx: &Tx<'_>) -> io::Result<bool> {
+    Ok(!tree_with_quotas(tx)?.is_some_and(|tree| Ledger::in_force(&tree).counts_files_once))
 }
 
 /// None: no quota was ever set.
@@ -67,9 +96,9 @@ pub fn quotas(kv: &dyn Kv, limit: usize) -> io::Result<Vec<Limit>> {
     let tx = Tx::new(kv);
     let Some(tree) = tree_with_quotas(&tx)? else { return Ok(Vec::new()) };
     let of = |(dir, row): (InodeNo, DirectoryRow)| {
-        Some(Limit::new(dir, Account::All, row.quota?, Totals::of_row(&row, &tree)))
+        Some(Limit::read(&tx, &tree, &row, (dir, Account::All), row.quota?, Totals::of_row(&row, &tree)))
     };
-    Ok(policies(&tx, NO_PARENT, limit)?.into_iter().filter_map(of).collect())
+    policies(&tx, NO_PARENT, limit)?.into_iter().filter_map(of).collect()
 }
 
 /// The directory quotas at and above an inode, and for a file those of its owner and its group.
@@ -121,9 +150,10 @@ fn read_limits(tx: &Tx<'_>, ino: InodeNo, creator: Option<&Cred>) -> io::Result<
         owner_directories.extend((row.owner_quotas > 0).then_some(dir));
 
         for account in accounts.iter().copied() {
-            let Some(quota) = owner_quotas::get(tx, dir, row, account)? else { continue };
+            let Some(quota) = owner_quotas::in_effect(tx, dir, row, account)? else { continue };
             let totals = ledger.get(tx, dir, row, account)? + uncharged;
-            limits.push(Limit { names, ..Limit::new(dir, account, quota, totals) });
+            let names = if ledger.counts_files_once { 1 } else { names };
+            limits.push(Limit { names, ..Limit::read(tx, &tree, row, (dir, account), quota, totals)? });
         }
     }
     Ok(QuotasAbove { limits, owner_directories })
@@ -151,8 +181,9 @@ pub fn limit(kv: &dyn Kv, dir: InodeNo, account: Account) -> io::Result<Option<L
         let tx = Tx::new(kv);
         let Some(tree) = tree_with_quotas(&tx)? else { return Ok(None) };
         let row = super::row(&tx, dir)?;
-        let Some(quota) = owner_quotas::get(&tx, dir, &row, account)? else { return Ok(None) };
-        Ok(Some(Limit::new(dir, account, quota, Ledger::in_force(&tree).get(&tx, dir, &row, account)?)))
+        let Some(quota) = owner_quotas::in_effect(&tx, dir, &row, account)? else { return Ok(None) };
+        let totals = Ledger::in_force(&tree).get(&tx, dir, &row, account)?;
+        Limit::read(&tx, &tree, &row, (dir, account), quota, totals).map(Some)
     })
 }
 

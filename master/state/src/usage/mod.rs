@@ -6,11 +6,13 @@
 pub(super) mod accounting;
 pub mod allowance;
 pub mod charges;
+mod counted;
 mod deltas;
 pub mod depth;
 mod directories;
 pub(super) mod ledger;
 mod limits;
+pub(super) mod links;
 pub(super) mod owner_quotas;
 pub(super) mod policy;
 pub mod recount;
@@ -18,12 +20,14 @@ pub(super) mod removed_settings;
 pub(super) mod report;
 mod totals;
 
+pub use counted::Unit;
 pub use directories::Directories;
+pub(super) use limits::counts_holes;
 pub use limits::{
     Limit, QuotasAbove, filter_below, has_charges, has_own_quotas, limit, limits, limits_for, quotas,
     quotas_above,
 };
-pub(super) use totals::{Totals, Weight};
+pub(super) use totals::{Totals, Weight, counted_data};
 
 use super::keys::{self, tag};
 use super::kv::{Kv, Tx};

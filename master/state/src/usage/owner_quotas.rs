@@ -31,6 +31,24 @@ pub fn get(tx: &Tx<'_>, dir: InodeNo, row: &DirectoryRow, account: Account) -> i
     }
 }
 
+/// The same, or else for a user the directory's default.
+pub fn in_effect(
+    tx: &Tx<'_>,
+    dir: InodeNo,
+    row: &DirectoryRow,
+    account: Account,
+) -> io::Result<Option<Quota>> {
+    match (get(tx, dir, row, account)?, account) {
+        (None, Account::User(_)) => get(tx, dir, row, Account::EachUser),
+        (own, _) => Ok(own),
+    }
+}
+
+/// Whether the quota that is in effect for an account is the default.
+pub fn is_default(tx: &Tx<'_>, dir: InodeNo, account: Account) -> io::Result<bool> {
+    Ok(matches!(account, Account::User(_)) && tx.get(&key(dir, account.number()))?.is_none())
+}
+
 /// Up to `limit` user and group quotas, from the account with the number `first` on.
 pub fn list(tx: &Tx<'_>, dir: InodeNo, first: u64, limit: usize) -> io::Result<Vec<(Account, Quota)>> {
     tx.collect(&(key(dir, first), key(dir, u64::MAX)), limit, read_row)

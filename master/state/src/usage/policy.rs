@@ -1,6 +1,8 @@
 //! Directory policies: the commands that set a quota, a trash retention, a snapshot schedule or the auditing
 //! of opens.
 
+use super::links::guests;
+use super::links::shifts::Shifts;
 use super::{allowance, owner_quotas};
 use crate::access::author::Author;
 use crate::context::{ApplyContext, Caller};
@@ -39,8 +41,20 @@ pub const fn has_quotas(row: &DirectoryRow) -> bool {
     row.quota.is_some() || row.owner_quotas > 0
 }
 
-fn update(s: &mut ApplyContext<'_>, dir: InodeNo, change: impl FnOnce(&mut DirectoryRow)) -> OpResult<()> {
-    change(s.directories.get_mut(&s.tx, dir)?);
+pub(super) fn update(
+    s: &mut ApplyContext<'_>,
+    dir: InodeNo,
+    change: impl FnOnce(&mut DirectoryRow),
+) -> OpResult<()> {
+    let row = s.directories.get_mut(&s.tx, dir)?;
+    let had_quotas = has_quotas(row);
+    change(row);
+
+    match (had_quotas, has_quotas(row)) {
+        (false, true) => Shifts::of_new_quota(s, dir)?.apply(s)?,
+        (true, false) => guests::forget(&mut s.tx, s.cluster.tree.get_or_insert_default(), dir)?,
+        _ => {}
+    }
     reindex(s, dir)
 }
 
@@ -113,7 +127,11 @@ pub fn set_quota(
     }
 
     let history = HistoryAccount { dir: dir.get(), subject: change.account };
-    allowance::quota_changed(s, by, history, had_quota, quota, change.allowance)?;
+    if account != Account::EachUser {
+        allowance::quota_changed(s, by, history, had_quota, quota, change.allowance)?;
+    } else if change.allowance.is_some_and(|wish| !wish.off) {
+        return refused(ErrorCode::ErrorInvalid, "the quota for each user cannot have a history allowance");
+    }
     if account == Account::All {
         return update(s, dir, |row| row.quota = quota);
     }

@@ -7,13 +7,14 @@ use super::accounting::set_parent;
 use super::charges;
 use super::deltas::{Deltas, Rule};
 use super::ledger::{self, Ledger};
+use super::links::{self, survey};
 use super::totals::Weight;
 use crate::access::parent_index;
 use crate::context::ApplyContext;
 use crate::keys::{self, NO_PARENT, tag};
 use crate::kv::{Kv, Tx};
 use crate::rows::{Inode, OpResult, number};
-use dfs_proto::v1::{ClusterRow, Recount, TreeState};
+use dfs_proto::v1::{ClusterRow, CountUsage, LinkState, Recount, TreeState};
 use dfs_proto::{FeatureLevel, InodeNo};
 use std::io;
 
@@ -30,9 +31,14 @@ pub fn is_pending(kv: &dyn Kv, cluster: &ClusterRow) -> io::Result<bool> {
     let level = FeatureLevel::of(cluster.format);
     let Some(tree) = &cluster.tree else { return Ok(level >= FeatureLevel::V4) };
 
-    let is_outdated = tree.ledger == 0 && level >= FeatureLevel::V7;
+    let is_outdated = (tree.ledger == 0 && level >= FeatureLevel::V7)
+        || (tree.links.is_none() && level >= FeatureLevel::V8);
     let is_running = tree.uncounted.is_some() || tree.recount.is_some();
-    Ok(is_outdated || is_running || !replaced_rows(&Tx::new(kv), tree.ledger, 1)?.is_empty())
+    let tx = Tx::new(kv);
+    Ok(is_outdated
+        || is_running
+        || !replaced_rows(&tx, tree.ledger, 1)?.is_empty()
+        || survey::is_pending(&tx, tree)?)
 }
 
 /// Whether the counters in force are complete, and not known to be wrong.
@@ -51,9 +57,11 @@ pub(crate) fn restart(tree: &mut TreeState) {
     }
 }
 
-fn begin_ledger(tree: &mut TreeState, is_repair: bool) {
+/// Returns its number.
+fn begin_ledger(tree: &mut TreeState, is_repair: bool) -> u64 {
     let ledger = tree.recount.as_ref().map_or(tree.ledger, |abandoned| abandoned.ledger) + 1;
     tree.recount = Some(Recount { ledger, uncounted: keys::table(tag::PARENT).0.into(), is_repair });
+    ledger
 }
 
 fn replaced_rows(tx: &Tx<'_>, in_force: u64, limit: usize) -> io::Result<Vec<Vec<u8>>> {
@@ -61,14 +69,20 @@ fn replaced_rows(tx: &Tx<'_>, in_force: u64, limit: usize) -> io::Result<Vec<Vec
     tx.collect(&range, limit, |key, _| Ok(key.to_vec()))
 }
 
-/// Completes the parent index, then counts the links, and then deletes the replaced ledger.
-pub(crate) fn step(s: &mut ApplyContext<'_>) -> OpResult<()> {
+/// Completes the parent index, then counts the links, and then deletes the replaced ledger and counts guests.
+pub(crate) fn step(s: &mut ApplyContext<'_>, op: CountUsage) -> OpResult<()> {
     if !s.cluster.parent_index.as_ref().is_some_and(|index| index.complete) {
         return parent_index::extend(s).map(drop);
     }
 
     if s.cluster.tree.is_none() {
         restart(s.tree());
+    }
+    if s.contains_tenants() && s.level() >= FeatureLevel::V8 && s.tree().links.is_none() {
+        let tree = s.tree();
+        let is_repair = tree.recount.as_ref().is_some_and(|recount| recount.is_repair);
+        let first_ledger = begin_ledger(tree, is_repair);
+        tree.links = Some(LinkState { first_ledger, key: op.link_key, ..LinkState::default() });
     }
     if s.contains_tenants() && s.tree().ledger == 0 && s.tree().recount.is_none() {
         begin_ledger(s.tree(), false);
@@ -81,7 +95,7 @@ pub(crate) fn step(s: &mut ApplyContext<'_>) -> OpResult<()> {
     for key in replaced_rows(&s.tx, in_force, PAGE)? {
         s.tx.delete(key);
     }
-    Ok(())
+    Ok(survey::step(s)?)
 }
 
 fn cursor(tree: &mut TreeState) -> Option<&mut bytes::Bytes> {
@@ -113,6 +127,9 @@ fn count_page(s: &mut ApplyContext<'_>, first: Vec<u8>) -> OpResult<()> {
 
     if links.len() < PAGE {
         let tree = s.tree();
+        if let (Some(links), Some(recount)) = (&mut tree.links, &tree.recount) {
+            survey::begin(links, recount.is_repair);
+        }
         tree.ledger = tree.recount.take().map_or(tree.ledger, |recount| recount.ledger);
         tree.uncounted = None;
         tree.ready = true;
@@ -139,7 +156,7 @@ fn count_link(s: &mut ApplyContext<'_>, link: &[u8], inode: &Inode) -> OpResult<
     let is_subdirectory = dir != NO_PARENT && inode.is_dir();
 
     if dir != NO_PARENT {
-        deltas.add(dir, Weight::of(inode));
+        deltas.add(dir, links::weight_at(&s.tx, s.cluster.tree.get_or_insert_default(), inode, link)?);
     } else if charges::is_orphan(inode)
         && let Some(home) = charges::current(&s.tx, inode.ino())?
     {

@@ -88,13 +88,14 @@ pub fn give(s: &mut ApplyContext<'_>, dir: InodeNo, all: Vec<KeptSettings>) -> O
         s.cluster.audit.get_or_insert_default().open_directories += 1;
     }
 
-    let row = s.directories.get_mut(&s.tx, dir)?;
-    row.quota = row.quota.or(old.quota);
-    row.trash_s = row.trash_s.or(old.trash_s);
-    row.audit_opens |= old.audit_opens;
-    if row.schedule.is_none() {
-        row.schedule = old.schedule;
-        row.schedule_scope = old.schedule_scope;
-    }
+    policy::update(s, dir, |row| {
+        row.quota = row.quota.or(old.quota);
+        row.trash_s = row.trash_s.or(old.trash_s);
+        row.audit_opens |= old.audit_opens;
+        if row.schedule.is_none() {
+            row.schedule = old.schedule;
+            row.schedule_scope = old.schedule_scope;
+        }
+    })?;
     policy::count_owner_quotas(s, dir)
 }

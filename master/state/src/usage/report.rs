@@ -1,5 +1,6 @@
 //! Paged reports of who uses what below a directory, and of the quotas there.
 
+use super::counted::Counted;
 use super::ledger::Ledger;
 use super::totals::saturate;
 use super::{Directories, allowance, owner_quotas, policies, policy, recount, still_counting};
@@ -22,6 +23,7 @@ struct Report<'r> {
     tx: &'r Tx<'r>,
     cred: &'r Cred,
     top: InodeNo,
+    tree: &'r v1::TreeState,
     ledger: Ledger,
     directories: Directories,
     page: QuotaReport,
@@ -50,6 +52,7 @@ pub fn answer(
         cred,
         examined: 0,
         top,
+        tree,
         ledger,
         directories: Directories::default(),
         page: QuotaReport::default(),
@@ -153,13 +156,18 @@ impl Report<'_> {
             }
 
             let totals = self.ledger.get(self.tx, dir, row, account)?;
-            let quota = owner_quotas::get(self.tx, dir, row, account)?;
+            let quota = owner_quotas::in_effect(self.tx, dir, row, account)?;
+            let counted = Counted::read(self.tx, self.tree, row, (dir, account), totals)?;
+
             let mut entry = AccountUsage::default();
             entry.account = account.number();
             entry.tree =
                 Some(TreeUsage { path: path.clone(), usage: Some(totals.to_usage()), quota, trash_s });
             entry.extra_bytes = saturate(totals.extra_bytes);
             entry.unnamed_files = saturate(totals.unnamed_files);
+            entry.counted_bytes = saturate(counted.bytes());
+            entry.counted_files = saturate(counted.files);
+            entry.is_default = quota.is_some() && owner_quotas::is_default(self.tx, dir, account)?;
             entry.history =
                 allowance::usage(self.tx, v1::HistoryAccount { dir: dir.get(), subject: entry.account })?;
             self.page.usages.push(entry);

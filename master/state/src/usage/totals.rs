@@ -19,6 +19,42 @@ pub struct Totals {
     /// Xattrs, symlink targets and open orphans. They count in quotas, but not in `dfs du`.
     pub extra_bytes: i128,
     pub unnamed_files: i128,
+    /// From level 8: allocated bytes and metadata, of the inodes whose first name is here.
+    pub named_bytes: i128,
+    /// The same of open orphans.
+    pub unnamed_bytes: i128,
+    /// The same for each further name of an inode.
+    pub further_bytes: i128,
+    pub further_names: i128,
+    /// A sum of hashes, to which all names of one inode together add zero.
+    pub balance: u64,
+}
+
+/// A count that is stored in two halves.
+pub fn join(high: u64, low: u64) -> i128 {
+    i128::from(high) << 64 | i128::from(low)
+}
+
+/// The inverse of [`join`]. A negative count becomes zero.
+pub fn split(count: i128) -> (u64, u64) {
+    (saturate(count >> 64), count.max(0) as u64)
+}
+
+/// The data that a quota counts. A prepared commit counts as if it filled holes, as far as there are any.
+pub fn counted_data(inode: &Inode) -> u64 {
+    if inode.is_uncounted {
+        return 0;
+    }
+    let Some(commit) = &inode.prepared else { return inode.allocated() };
+
+    let mut size = inode.attr.size;
+    let mut allocated = inode.allocated();
+    for slice in &commit.slices {
+        let range = slice.file_offset..slice.file_offset.saturating_add(slice.length);
+        size = size.max(range.end);
+        allocated = allocated.saturating_add(inode.preallocation.outside(&range));
+    }
+    allocated.min(size.saturating_add(inode.preallocation.unwritten()))
 }
 
 pub fn saturate(count: i128) -> u64 {
@@ -26,7 +62,7 @@ pub fn saturate(count: i128) -> u64 {
 }
 
 impl Totals {
-    /// What each name of an inode counts, without a directory's contents.
+    /// What the only name of an inode counts, without a directory's contents.
     /// A prepared commit counts from the start, because it can no longer be refused later.
     pub fn of_inode(inode: &Inode) -> Self {
         let prepared = inode.prepared.iter().flat_map(|commit| &commit.slices);
@@ -34,15 +70,23 @@ impl Totals {
             .map(|slice| slice.file_offset.saturating_add(slice.length))
             .fold(inode.attr.size, u64::max);
         let metadata = inode.xattr_bytes.saturating_add(inode.target.len() as u64);
+        let extra_bytes = i128::from(metadata.saturating_sub(FREE_METADATA));
+        let data = if inode.is_file() { counted_data(inode) } else { 0 };
 
         Self {
             bytes: if inode.is_file() { size.into() } else { 0 },
             stored_bytes: inode.mapped.get().into(),
             files: (!inode.is_dir()).into(),
             directories: inode.is_dir().into(),
-            extra_bytes: metadata.saturating_sub(FREE_METADATA).into(),
-            unnamed_files: 0,
+            extra_bytes,
+            named_bytes: i128::from(data) + extra_bytes,
+            ..Self::default()
         }
+    }
+
+    /// Without the counters of level 8.
+    pub const fn at_level_7(self) -> Self {
+        Self { named_bytes: 0, unnamed_bytes: 0, further_bytes: 0, further_names: 0, balance: 0, ..self }
     }
 
     /// All that is below a directory, in the ledger that is in force.
@@ -73,27 +117,46 @@ impl Totals {
 
     pub fn of_counter(counter: &CounterRow) -> Self {
         Self {
-            bytes: i128::from(counter.bytes_high) << 64 | i128::from(counter.bytes),
+            bytes: join(counter.bytes_high, counter.bytes),
             stored_bytes: counter.stored_bytes.into(),
             files: counter.files.into(),
             directories: counter.directories.into(),
-            extra_bytes: i128::from(counter.extra_bytes_high) << 64 | i128::from(counter.extra_bytes),
+            extra_bytes: join(counter.extra_bytes_high, counter.extra_bytes),
             unnamed_files: counter.unnamed_files.into(),
+            named_bytes: join(counter.named_bytes_high, counter.named_bytes),
+            unnamed_bytes: join(counter.unnamed_bytes_high, counter.unnamed_bytes),
+            further_bytes: join(counter.further_bytes_high, counter.further_bytes),
+            further_names: counter.further_names.into(),
+            balance: counter.balance,
         }
     }
 
     /// None: it counts nothing. Only a damaged counter can fall below zero, and stops there.
     pub fn to_counter(self, account: Account) -> Option<CounterRow> {
+        let (bytes_high, bytes) = split(self.bytes);
+        let (extra_bytes_high, extra_bytes) = split(self.extra_bytes);
+        let (named_bytes_high, named_bytes) = split(self.named_bytes);
+        let (unnamed_bytes_high, unnamed_bytes) = split(self.unnamed_bytes);
+        let (further_bytes_high, further_bytes) = split(self.further_bytes);
+
         let counts = CounterRow {
             account: 0,
-            bytes: self.bytes.max(0) as u64,
-            bytes_high: saturate(self.bytes >> 64),
+            bytes,
+            bytes_high,
             stored_bytes: saturate(self.stored_bytes),
             files: saturate(self.files),
             directories: saturate(self.directories),
-            extra_bytes: self.extra_bytes.max(0) as u64,
-            extra_bytes_high: saturate(self.extra_bytes >> 64),
+            extra_bytes,
+            extra_bytes_high,
             unnamed_files: saturate(self.unnamed_files),
+            named_bytes,
+            named_bytes_high,
+            unnamed_bytes,
+            unnamed_bytes_high,
+            further_bytes,
+            further_bytes_high,
+            further_names: saturate(self.further_names),
+            balance: self.balance,
         };
         (counts != CounterRow::default()).then(|| CounterRow { account: account.number(), ..counts })
     }
@@ -105,12 +168,12 @@ impl Totals {
         Usage { bytes, stored_bytes, files, directories }
     }
 
-    /// What a quota on bytes limits.
+    /// What a quota on bytes limits below level 8.
     pub const fn used_bytes(self) -> i128 {
         self.bytes.wrapping_add(self.extra_bytes)
     }
 
-    /// What a quota on files limits.
+    /// What a quota on files limits below level 8.
     pub const fn used_files(self) -> i128 {
         self.files + self.directories + self.unnamed_files
     }
@@ -127,6 +190,11 @@ impl Add for Totals {
             directories: self.directories + other.directories,
             extra_bytes: self.extra_bytes.wrapping_add(other.extra_bytes),
             unnamed_files: self.unnamed_files + other.unnamed_files,
+            named_bytes: self.named_bytes.wrapping_add(other.named_bytes),
+            unnamed_bytes: self.unnamed_bytes.wrapping_add(other.unnamed_bytes),
+            further_bytes: self.further_bytes.wrapping_add(other.further_bytes),
+            further_names: self.further_names + other.further_names,
+            balance: self.balance.wrapping_add(other.balance),
         }
     }
 }
@@ -142,6 +210,11 @@ impl Neg for Totals {
             directories: -self.directories,
             extra_bytes: self.extra_bytes.wrapping_neg(),
             unnamed_files: -self.unnamed_files,
+            named_bytes: self.named_bytes.wrapping_neg(),
+            unnamed_bytes: self.unnamed_bytes.wrapping_neg(),
+            further_bytes: self.further_bytes.wrapping_neg(),
+            further_names: -self.further_names,
+            balance: self.balance.wrapping_neg(),
         }
     }
 }
@@ -161,8 +234,26 @@ impl Weight {
 
     /// What the same inode counts as an open orphan.
     pub fn unnamed(self) -> Self {
-        let totals = Totals { extra_bytes: self.totals.used_bytes(), unnamed_files: 1, ..Totals::default() };
+        let totals = Totals {
+            extra_bytes: self.totals.used_bytes(),
+            unnamed_bytes: self.totals.named_bytes,
+            unnamed_files: 1,
+            ..Totals::default()
+        };
         Self { totals, ..self }
+    }
+
+    /// What one name counts, of an inode that is no directory. `hash`: that of its number.
+    pub fn at_name(mut self, is_first: bool, nlink: u32, hash: u64) -> Self {
+        let Some(further @ 1..) = nlink.checked_sub(1) else { return self };
+        if is_first {
+            self.totals.balance = hash.wrapping_mul(further.into()).wrapping_neg();
+        } else {
+            self.totals.balance = hash;
+            self.totals.further_names = 1;
+            self.totals.further_bytes = std::mem::take(&mut self.totals.named_bytes);
+        }
+        self
     }
 
     pub const fn accounts(&self) -> [Account; 3] {
@@ -196,6 +287,13 @@ impl Shares {
         self.0.retain(|(_, totals)| *totals != Totals::default());
     }
 
+    pub fn get(&self, account: Account) -> Totals {
+        match self.0.binary_search_by_key(&account, |(account, _)| *account) {
+            Ok(at) => self.0[at].1,
+            Err(_) => Totals::default(),
+        }
+    }
+
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (Account, Totals)> {
         self.0.iter().copied()
     }
@@ -211,9 +309,13 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn counters_round_trip(bytes in 1..i128::MAX, extra_bytes in 0..i128::MAX, counts: [u64; 4]) {
-            let [stored_bytes, files, directories, unnamed_files] = counts.map(i128::from);
-            let totals = Totals { bytes, stored_bytes, files, directories, extra_bytes, unnamed_files };
+        fn counters_round_trip(sizes in proptest::array::uniform5(1..i128::MAX), counts: [u64; 5]) {
+            let [bytes, extra_bytes, named_bytes, unnamed_bytes, further_bytes] = sizes;
+            let [stored_bytes, files, directories, unnamed_files, further_names] = counts.map(i128::from);
+            let totals = Totals {
+                bytes, stored_bytes, files, directories, extra_bytes, unnamed_files,
+                named_bytes, unnamed_bytes, further_bytes, further_names, balance: 0,
+            };
             assert_eq!(Totals::of_counter(&totals.to_counter(Account::All).unwrap()), totals);
             assert_eq!((-totals).to_counter(Account::User(1)), None);
         }

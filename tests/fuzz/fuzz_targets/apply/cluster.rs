@@ -80,7 +80,7 @@ fn first_commands() -> impl Iterator<Item = Body> {
 fn founding() -> Vec<system::Op> {
     let hash_key = bytes::Bytes::from_static(&[7; 16]);
     let init = v1::Init { hash_key, replicas: 3, chunk_size: 1 << 20, trash_s: 10, ..Default::default() };
-    let count = v1::TreeStep { op: Some(tree_step::Op::CountUsage(v1::CountUsage {})) };
+    let count = v1::TreeStep { op: Some(tree_step::Op::CountUsage(v1::CountUsage::default())) };
     let open = |nonce| v1::OpenSession { nonce, ..Default::default() };
     let register =
         |node| v1::RegisterNode { node, address: format!("node{node}:7200"), ..Default::default() };

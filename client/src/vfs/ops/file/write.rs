@@ -78,7 +78,9 @@ impl Client {
         if let Err(error) = self.fence(ino).admit_change().and(check_end(offset, data.len() as u64)) {
             return Some(Err(error));
         }
-        if self.inner.files.state(ino).is_some_and(|file| self.inner.awaits_version(&file)) {
+        if let Some(file) = self.inner.files.state(ino)
+            && (self.inner.awaits_version(&file) || !self.inner.fits_quota(&file, offset, data.len()))
+        {
             return None;
         }
 
@@ -122,6 +124,7 @@ impl Client {
         let stored = index.as_deref().unwrap_or(data);
 
         let _counted = self.inner.files.state(ino).map(|state| Arc::clone(&state.write_backs));
+        self.inner.take_credit_for_pages(ino, offset, data.len()).await?;
         let write = pin!(self.inner.write_under(ino, offset, stored, Under::AnyLease(leases), || ()));
         self.fence(ino).cancel_change(write).await?;
         if index.is_some() {

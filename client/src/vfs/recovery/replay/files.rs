@@ -64,10 +64,13 @@ impl Replay {
                 adapted = plan::merge(data, &now, &stored, inner.master.now())?;
             }
 
-            let Some(end) = adapted.to_pieces().last().map(|last| span(last).end) else {
+            let spans: Vec<_> = adapted.to_pieces().iter().map(span).collect();
+            if spans.is_empty() {
                 return self.set_attrs(&adapted, &now).await;
-            };
-            inner.take_credit(ino, end, 0).await?;
+            }
+            for span in spans {
+                inner.take_credit(ino, span.start, (span.end - span.start) as usize).await?;
+            }
 
             let buffer = || {
                 if adapted.is_merged {

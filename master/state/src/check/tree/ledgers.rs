@@ -9,7 +9,7 @@ use crate::check::{Found, Subject, Violations};
 use crate::keys::{self, tag};
 use crate::sort::{Combiner, Proto, Table, Workspace};
 use crate::usage::ledger::Ledger;
-use crate::usage::{Totals, Weight, charges};
+use crate::usage::{Totals, Weight, charges, links};
 use dfs_proto::InodeNo;
 use dfs_proto::quota::Account;
 use std::ops::Add;
@@ -18,7 +18,7 @@ use std::ops::Add;
 type Sums = Combiner<(u64, u64), Totals>;
 type Counters = Table<((u64, u64), Totals)>;
 /// A directory and an ancestor.
-type Ancestors = Table<(u64, u64)>;
+pub type Ancestors = Table<(u64, u64)>;
 
 /// The repair of this key recounts everything.
 pub fn recount() -> Subject {
@@ -53,20 +53,26 @@ fn add_weight(sums: &mut Sums, ledger: &Ledger, dir: u64, weight: Weight) {
 
 /// Adds each entry that the ledger includes to its directory. Returns the parents that those entries give.
 fn add_entries(found: &Found, ledger: &Ledger, sums: &mut Sums, violations: &mut Violations) -> Ancestors {
+    let tree = found.cluster.tree.clone().unwrap_or_default();
     let mut links = found.tables.links.read();
     let mut rows = found.tables.directories.read();
     let mut parents = Table::new(&found.workspace);
 
     for inode in found.tables.inodes.read() {
         let ino = inode.ino;
-        let counted = links.group(&ino).filter(|link| {
+        let counted = links.group(&ino).enumerate().filter(|(_, link)| {
             ledger.is_complete()
                 || ledger.includes(&keys::parent(InodeNo(ino), InodeNo(link.dir), &link.name))
         });
 
         let mut parent = None;
-        for link in counted {
-            add_weight(sums, ledger, link.dir, inode.weight());
+        for (index, link) in counted {
+            let mut weight = inode.weight();
+            if inode.has_several_names() {
+                weight = weight.at_name(index == 0, inode.nlink, links::hash(&tree, InodeNo(ino)));
+            }
+
+            add_weight(sums, ledger, link.dir, weight);
             if inode.is_dir() {
                 parent = Some(link.dir);
                 let row = rows.get(&ino);
@@ -162,7 +168,7 @@ fn sum_subtrees(workspace: &Workspace, mut sums: Sums, mut ancestors: Ancestors)
     sums
 }
 
-fn twice_as_far(workspace: &Workspace, ancestors: &Ancestors) -> Ancestors {
+pub fn twice_as_far(workspace: &Workspace, ancestors: &Ancestors) -> Ancestors {
     let mut by_ancestor = Table::new(workspace);
     ancestors.read().for_each(|(dir, ancestor)| by_ancestor.push(&(ancestor, dir)));
 

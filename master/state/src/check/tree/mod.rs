@@ -1,6 +1,7 @@
 //! Namespace invariants: link counts match the directory entries, every directory is reachable from the root,
 //! and attributes and usage add up.
 
+mod guests;
 mod inodes;
 mod ledgers;
 pub mod names;

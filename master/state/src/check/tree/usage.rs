@@ -1,7 +1,7 @@
 //! Checks the directory rows: their counters, heights and policies, and what else counts in quotas.
 
 use super::ledgers::{self, recount};
-use super::xattrs;
+use super::{guests, xattrs};
 use crate::check::found::Tables;
 use crate::check::records::InodeFacts;
 use crate::check::{Found, Subject, Violations};
@@ -18,6 +18,10 @@ pub fn check(found: &mut Found, violations: &mut Violations) {
     let in_force = (!is_being_repaired).then(|| Ledger::in_force(tree));
     for ledger in in_force.into_iter().chain(Ledger::of_recount(tree)) {
         ledgers::check(found, &ledger, violations);
+    }
+
+    if !is_being_repaired {
+        guests::check(found, tree, violations);
     }
 
     check_heights(found, tree, violations);

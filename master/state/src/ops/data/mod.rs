@@ -1,6 +1,7 @@
 //! File data operations: commit, truncate, fallocate and copy_file_range. All of them change only the slice
 //! map.
 
+pub mod allocation;
 pub(crate) mod dead_bytes;
 pub(crate) mod prepared;
 pub(crate) mod replication_factor;

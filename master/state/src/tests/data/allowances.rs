@@ -32,7 +32,7 @@ impl Tenant {
         let dir = w.make(&root(), ROOT, "tenant", Kind::Dir, 0o755).unwrap().ino;
         let tenant = Self { writer: w.writer().into(), w, dir };
         for _ in 0..8 {
-            tenant.step(Step::CountUsage(v1::CountUsage {}));
+            tenant.step(Step::CountUsage(v1::CountUsage::default()));
         }
 
         tenant.by_admin(ROOT, Change::SetTrash(v1::SetTrash { seconds: Some(1000) }));

@@ -48,7 +48,7 @@ impl World {
     /// Finishes the background work.
     pub(in crate::tests) fn settle(&self) {
         while usage::recount::is_pending(&self.kv, &self.row()).unwrap() {
-            self.step(Step::CountUsage(v1::CountUsage {}));
+            self.step(Step::CountUsage(v1::CountUsage::default()));
         }
         while self.row().tree.is_some_and(|tree| tree.has_handovers) {
             self.step(Step::ExpireHandovers(v1::ExpireHandovers::default()));
@@ -212,7 +212,7 @@ impl Run {
                 self.versions
                     .extend(versions.last().map(|version| (version.attr.unwrap().ino, w.bytes(file))));
             }
-            _ => w.step(Step::CountUsage(v1::CountUsage {})),
+            _ => w.step(Step::CountUsage(v1::CountUsage::default())),
         }
 
         Ok(())
@@ -321,7 +321,7 @@ fn a_snapshot_keeps_nothing_of_other_trees_or_of_temporary_files() {
 }
 
 #[test]
-fn sparse_files_whose_sizes_wrap_around_do_not_fit_a_quota() {
+fn preallocated_files_whose_sizes_wrap_around_do_not_fit_a_quota() {
     let w = World::new();
     w.settle();
     let [limited, huge] =
@@ -329,7 +329,8 @@ fn sparse_files_whose_sizes_wrap_around_do_not_fit_a_quota() {
     w.change_tree(limited, Change::SetQuota(v1::Quota { bytes: Some(100), files: None })).unwrap();
     for name in ["a", "b", "c", "d"] {
         let ino = w.make(&root(), huge, name, Kind::File, 0o644).unwrap().ino;
-        w.set_attr(&root(), v1::SetAttr { ino, size: Some(1 << 62), ..Default::default() }).unwrap();
+        let op = v1::Fallocate { ino, length: 1 << 62, ..Default::default() };
+        w.mutate(&root(), mutation::Op::Fallocate(op)).unwrap();
     }
     assert_eq!(code(w.rename(&root(), (ROOT, "huge"), (limited, "huge"), "")), ErrorCode::ErrorQuota);
     w.check();
@@ -445,7 +446,7 @@ fn a_prepared_commit_uses_its_quota_at_once() {
             &root(),
             mutation::Op::Commit(v1::Commit {
                 ino: w.file(name),
-                slices: vec![writer.slice(60, 1)],
+                slices: vec![writer.slice(0, 60)],
                 prepare: true,
                 ..Default::default()
             }),

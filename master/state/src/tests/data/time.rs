@@ -26,7 +26,7 @@ fn rewind(world: &World) {
 
 fn count_usage(world: &World) {
     while cluster_row(&world.kv).unwrap().unwrap().tree.is_none_or(|tree| !tree.ready) {
-        let count = v1::tree_step::Op::CountUsage(v1::CountUsage {});
+        let count = v1::tree_step::Op::CountUsage(v1::CountUsage::default());
         world.system(system::Op::TreeStep(v1::TreeStep { op: Some(count) })).unwrap();
     }
 }

@@ -21,7 +21,7 @@ impl Trash {
     fn new() -> Self {
         let this = Self(World::new());
         while !this.tree().ready {
-            this.step(Step::CountUsage(v1::CountUsage {}));
+            this.step(Step::CountUsage(v1::CountUsage::default()));
         }
         this.keep(ROOT, 1000);
         this

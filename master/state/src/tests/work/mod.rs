@@ -57,7 +57,7 @@ fn run_counted(w: &World, batch: &v1::Batch) -> (Vec<Applied>, usize, usize) {
 }
 
 fn count_usage(w: &World) {
-    let step = v1::TreeStep { op: Some(v1::tree_step::Op::CountUsage(v1::CountUsage {})) };
+    let step = v1::TreeStep { op: Some(v1::tree_step::Op::CountUsage(v1::CountUsage::default())) };
     let body = Some(command::Body::System(v1::System { op: Some(system::Op::TreeStep(step)) }));
     let batch =
         v1::Batch { version: BATCH_VERSION, commands: vec![v1::Command { body, ..Default::default() }; 100] };

@@ -1,5 +1,9 @@
 //! Quotas: of users and groups, on xattrs and open orphans, and during a recount.
 
+mod copies;
+mod holes;
+mod links;
+
 use super::*;
 use crate::keys::tag;
 use crate::usage::{charges, recount};
@@ -18,7 +22,7 @@ fn step(w: &World, step: Step) -> FsResult<()> {
 /// Makes one step of a recount. False: none was needed.
 fn count(w: &World) -> bool {
     let is_pending = recount::is_pending(&w.kv, &cluster_row(&w.kv).unwrap().unwrap()).unwrap();
-    step(w, Step::CountUsage(v1::CountUsage {})).unwrap();
+    step(w, Step::CountUsage(v1::CountUsage::default())).unwrap();
     is_pending
 }
 
@@ -46,8 +50,30 @@ fn mkdir(w: &World, parent: u64, name: &str) -> u64 {
     w.create(&root(), v1::Create { umask: 0, ..new(parent, name, Kind::Dir, 0o777) }).unwrap().ino
 }
 
-fn resize(w: &World, ino: u64, size: u64) -> FsResult<Attr> {
+fn truncate(w: &World, ino: u64, size: u64) -> FsResult<Attr> {
     w.set_attr(&root(), v1::SetAttr { ino, size: Some(size), ..Default::default() })
+}
+
+/// Leaves no hole.
+fn resize(w: &World, ino: u64, size: u64) -> FsResult<Attr> {
+    if size <= w.attr(ino)?.size {
+        return truncate(w, ino, size);
+    }
+    let op = v1::Fallocate { ino, length: size, ..Default::default() };
+    w.mutate(&root(), mutation::Op::Fallocate(op)).map(attr_of)
+}
+
+fn write(w: &World, ino: u64, offset: u64, length: u64) -> FsResult<Attr> {
+    w.commit(ino, vec![w.writer().slice(offset, length)])
+}
+
+fn written(w: &World, dir: u64, name: &str, length: u64) -> u64 {
+    write(w, w.make(&root(), dir, name, Kind::File, 0o666).unwrap().ino, 0, length).unwrap().ino
+}
+
+/// The bytes that the quota of all files in a directory counts.
+fn used(w: &World, dir: u64) -> u64 {
+    crate::usage::limit(&w.kv, InodeNo(dir), Account::All).unwrap().unwrap().usage.bytes
 }
 
 fn chown(w: &World, ino: u64, uid: u32, gid: u32) -> FsResult<Attr> {
@@ -70,7 +96,7 @@ fn remove_open(w: &World, parent: u64, name: &str) -> FsResult<()> {
     body(w.run(v1::Command { open_inodes: vec![victim.ino], ..command })).map(drop)
 }
 
-/// The account and the used bytes of each entry, over all pages.
+/// The account and the counted bytes of each entry, over all pages.
 fn report(w: &World, ino: u64, topic: Topic) -> Vec<(Account, u64)> {
     let accounts = Some(v1::AccountRange { first: 0, last: Account::User(u32::MAX).number() });
     let mut query = v1::TreeQuery { ino, topic: topic.into(), accounts, ..Default::default() };
@@ -79,7 +105,7 @@ fn report(w: &World, ino: u64, topic: Topic) -> Vec<(Account, u64)> {
         let answer = w.ask(&root(), v1::query::Op::Tree(query.clone())).unwrap();
         let answer::Body::Quotas(page) = answer else { panic!("{answer:?}") };
         entries.extend(
-            page.usages.iter().map(|one| (Account::from_number(one.account).unwrap(), one.used_bytes())),
+            page.usages.iter().map(|one| (Account::from_number(one.account).unwrap(), one.counted_bytes)),
         );
         if page.next.is_empty() {
             return entries;
@@ -95,18 +121,72 @@ fn an_owners_quota_limits_growth_chown_links_and_moved_trees() {
         let [home, outside] = ["home", "outside"].map(|name| mkdir(&w, ROOT, name));
         let theirs = sized(&w, 8, home, "theirs", 500);
         let mine = sized(&w, 7, home, "mine", 60);
-        sized(&w, 7, outside, "more", 60);
+        let more = sized(&w, 7, outside, "more", 60);
         limit(&w, home, account, Some(100)).unwrap();
 
         assert_eq!(code(resize(&w, mine, 101)), OVER);
         assert_eq!(code(chown(&w, theirs, 7, 7)), OVER);
-        assert_eq!(code(w.link(&root(), mine, home, "link")), OVER);
+        assert_eq!(code(w.link(&root(), more, home, "link")), OVER);
         assert_eq!(code(w.rename(&root(), (ROOT, "outside"), (home, "inside"), "")), OVER);
 
         chown(&w, mine, 8, 8).unwrap();
         w.rename(&root(), (ROOT, "outside"), (home, "inside"), "").unwrap();
         assert_eq!(report(&w, ROOT, Topic::Quotas), [(account, 60)]);
         w.check();
+    }
+}
+
+#[test]
+fn the_default_quota_applies_to_each_user_without_another() {
+    let w = counted_world();
+    let home = mkdir(&w, ROOT, "home");
+    let files = [7, 8, 9].map(|uid| sized(&w, uid, home, &uid.to_string(), 60));
+    limit(&w, home, Account::EachUser, Some(100)).unwrap();
+    limit(&w, home, Account::User(9), Some(200)).unwrap();
+
+    assert_eq!(files.map(|file| resize(&w, file, 100).is_ok()), [true; 3]);
+    assert_eq!(files.map(|file| resize(&w, file, 101).is_ok()), [false, false, true]);
+    assert_eq!(report(&w, ROOT, Topic::Quotas), [(Account::User(9), 101), (Account::EachUser, 0)]);
+
+    limit(&w, home, Account::User(9), None).unwrap();
+    assert_eq!(code(resize(&w, files[2], 102)), OVER);
+    limit(&w, home, Account::EachUser, None).unwrap();
+    resize(&w, files[0], 1000).unwrap();
+    w.check();
+}
+
+#[test]
+fn a_refusal_names_the_quota_but_no_path_outside_the_callers_root() {
+    let w = counted_world();
+    let [homes, other] = ["homes", "other"].map(|name| mkdir(&w, ROOT, name));
+    let home = mkdir(&w, homes, "ann\n");
+    let ino = sized(&w, 7, home, "file", 60);
+    w.link(&root(), ino, other, "link").unwrap();
+
+    for (dir, account, top, expected) in [
+        (home, Account::All, ROOT, "the quota of 2 KiB on /homes/ann\\n has 1.9 KiB left"),
+        (home, Account::User(7), home, "user 7's quota of 2 KiB on / has 1.9 KiB left"),
+        (
+            homes,
+            Account::EachUser,
+            home,
+            "user 7's default quota of 2 KiB on a directory above / has 1.9 KiB left",
+        ),
+        (
+            other,
+            Account::Group(7),
+            home,
+            "group 7's quota of 2 KiB on a directory outside / has 1.9 KiB left",
+        ),
+    ] {
+        limit(&w, dir, account, Some(2048)).unwrap();
+        let op = mutation::Op::Fallocate(v1::Fallocate { ino, length: 3000, ..Default::default() });
+        let scope = Some(v1::Scope { root: top, user: None });
+        assert_eq!(
+            body(w.run(v1::Command { scope, ..w.command(&root(), op) })).unwrap_err().message,
+            expected
+        );
+        limit(&w, dir, account, None).unwrap();
     }
 }
 
@@ -156,7 +236,7 @@ fn an_orphan_counts_while_it_is_open_even_without_its_parent() {
 #[test]
 fn staged_clones_fill_a_quota_only_once_more() {
     let w = counted_world();
-    let from = sized(&w, 0, ROOT, "file", 80);
+    let from = written(&w, ROOT, "file", 80);
     limit(&w, ROOT, Account::All, Some(100)).unwrap();
     let clone = || {
         let to = tmpfile(&w, ROOT).unwrap().ino;
@@ -207,7 +287,8 @@ fn the_xattrs_of_a_quotas_directory_cannot_fill_it_once_more() {
 #[test]
 fn a_quota_holds_at_each_step_of_an_upgrade_and_of_a_repair() {
     let w = World::new();
-    let op = Some(system::Op::TreeStep(v1::TreeStep { op: Some(Step::CountUsage(v1::CountUsage {})) }));
+    let op =
+        Some(system::Op::TreeStep(v1::TreeStep { op: Some(Step::CountUsage(v1::CountUsage::default())) }));
     let old_step = v1::Command { body: Some(command::Body::System(v1::System { op })), ..Default::default() };
     w.run_as_of(14, old_step.clone());
     w.run_as_of(14, old_step);
@@ -236,9 +317,11 @@ fn a_quota_holds_at_each_step_of_an_upgrade_and_of_a_repair() {
 
 #[test]
 fn fsck_repairs_each_lost_row() {
-    for table in [tag::DIRECTORY, tag::COUNTER, tag::ORPHAN_CHARGE, tag::OWNER_QUOTA] {
+    for table in [tag::DIRECTORY, tag::COUNTER, tag::ORPHAN_CHARGE, tag::OWNER_QUOTA, tag::GUESTS] {
         let w = counted_world();
-        sized(&w, 7, mkdir(&w, ROOT, "dir"), "file", 10);
+        let [dir, host] = ["dir", "host"].map(|name| mkdir(&w, ROOT, name));
+        limit(&w, host, Account::All, Some(100)).unwrap();
+        w.link(&root(), sized(&w, 7, dir, "file", 10), host, "link").unwrap();
         limit(&w, ROOT, Account::User(7), Some(100)).unwrap();
         tmpfile(&w, ROOT).unwrap();
         let lost = kv::Tx::new(&w.kv).collect(&keys::table(table), 1, |key, _| Ok((key.to_vec(), None)));
@@ -265,7 +348,7 @@ fn act(w: &World, dirs: &mut Vec<u64>, inos: &mut Vec<u64>, op: (u8, usize, usiz
     let [dir, other] = [a, b].map(|at| dirs[at % dirs.len()]);
     let ino = inos[b % inos.len()];
     let [name, other_name] = [c, c / 2].map(|at| ["a", "b"][at as usize % 2]);
-    let account = [Account::All, Account::User(c % 4), Account::Group(c % 3)][b % 3];
+    let account = [Account::All, Account::User(c % 4), Account::Group(c % 3), Account::EachUser][b % 4];
 
     match kind {
         0..=1 => inos.push(w.make(&root(), dir, name, Kind::File, 0o644)?.ino),
@@ -287,7 +370,12 @@ fn act(w: &World, dirs: &mut Vec<u64>, inos: &mut Vec<u64>, op: (u8, usize, usiz
         20 => step(w, Step::ReviewCharges(v1::ReviewCharges { open: inos.clone(), closed: vec![ino] }))?,
         21 if c < 200 => w.reap_all(),
         22 if c < 200 => begin_recount(w),
-        _ => step(w, Step::CountUsage(v1::CountUsage {}))?,
+        24 => truncate(w, ino, c.into()).map(drop)?,
+        25 => write(w, ino, a as u64 * 8, u64::from(c % 100) + 1).map(drop)?,
+        26..=31 => w.link(&root(), ino, dir, &format!("link{}", c % 8)).map(drop)?,
+        32 => w.unlink(&root(), dir, &format!("link{}", c % 8), false).map(drop)?,
+        33 => copies::set_uncounted(w, &root(), ino, inos[a % inos.len()])?,
+        _ => step(w, Step::CountUsage(v1::CountUsage::default()))?,
     }
     Ok(())
 }
@@ -297,7 +385,7 @@ proptest! {
 
     #[test]
     fn all_counters_equal_a_walk(
-        ops in prop::collection::vec((0_u8..24, 0_usize..64, 0_usize..64, 0_u32..600), 0..250),
+        ops in prop::collection::vec((0_u8..34, 0_usize..64, 0_usize..64, 0_u32..600), 0..250),
     ) {
         let w = counted_world();
         let mut dirs = vec![ROOT];
