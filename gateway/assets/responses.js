@@ -465,6 +465,8 @@
  * @typedef {object} QuotaUsage
  * @property {number} bytes
  * @property {number | null} bytes_limit
+ * @property {number} counted_bytes
+ * @property {number} counted_files
  * @property {number} files
  * @property {number | null} files_limit
  * @property {string} name

@@ -92,8 +92,8 @@ export async function storage(route) {
     limit === null ? format(used) : [`${format(used)} of ${format(limit)}`, bar(used, limit, "Quota in use")];
   const rows = quotas.map((quota) => [
     h("a", { href: link("storage", quota.path) }, quota.name),
-    usage(quota.bytes, quota.bytes_limit, size),
-    usage(quota.files, quota.files_limit, String),
+    usage(quota.counted_bytes, quota.bytes_limit, size),
+    usage(quota.counted_files, quota.files_limit, String),
     button("Change", () => setQuota(quota.path, quota)),
   ]);
   const open = form(

@@ -12,8 +12,9 @@ use crate::sorted_dirs::PARALLEL;
 use dfs_client::history::NEEDS_FORCE;
 use dfs_client::v1::tree_change::Op;
 use dfs_client::v1::tree_query::Topic;
-use dfs_client::v1::{ErasurePolicy, Quota, SetAttr, SetTrash, TreeUsage};
+use dfs_client::v1::{AccountUsage, ErasurePolicy, Quota, SetAttr, SetTrash};
 use dfs_client::{Attr, FsResult, Inode};
+use dfs_proto::quota::Account;
 use futures::future::join_all;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -44,13 +45,17 @@ struct QuotaUsage {
     bytes: u64,
     /// Directories count too.
     files: u64,
+    /// What the quota counts: each file once, and without its holes.
+    counted_bytes: u64,
+    counted_files: u64,
     bytes_limit: Option<u64>,
     files_limit: Option<u64>,
 }
 
 impl QuotaUsage {
     /// The masters give a tree's path from `top`, the folder that was asked about.
-    fn new(top: &[u8], tree: &TreeUsage) -> Self {
+    fn new(top: &[u8], entry: &AccountUsage) -> Self {
+        let tree = entry.tree.clone().unwrap_or_default();
         let path = match tree.path.get(1..) {
             None | Some([]) => top.to_vec(),
             Some(below) => join(top, below),
@@ -63,6 +68,8 @@ impl QuotaUsage {
             path: http::encode(path),
             bytes: usage.bytes,
             files: usage.files + usage.directories,
+            counted_bytes: entry.counted_bytes,
+            counted_files: entry.counted_files,
             bytes_limit: quota.bytes,
             files_limit: quota.files,
         }
@@ -72,7 +79,8 @@ impl QuotaUsage {
 pub async fn describe(user: User, Form(request): Form<PathRequest>) -> Reply<Storage> {
     let dir = user.managed_inode(&request.path).await?;
     let own_tree = dir.query_tree(Topic::Usage).await?.usages.pop().unwrap_or_default();
-    let limited_trees = dir.query_tree(Topic::Quotas).await?.usages;
+    let mut quotas = dir.quotas().await?;
+    quotas.retain(|entry| entry.account == Account::All.number());
 
     let attr = dir.attr();
     Ok(Json(Storage {
@@ -81,7 +89,7 @@ pub async fn describe(user: User, Form(request): Form<PathRequest>) -> Reply<Sto
         erasure: attr.erasure.map(|code| code.to_string()),
         versions: attr.versions,
         trash: own_tree.trash_s,
-        quotas: limited_trees.iter().map(|tree| QuotaUsage::new(&request.path, tree)).collect(),
+        quotas: quotas.iter().map(|entry| QuotaUsage::new(&request.path, entry)).collect(),
     }))
 }
 
@@ -255,8 +263,9 @@ mod tests {
         for (top, below, expected) in
             [("/a", "", "/a"), ("/a", "/", "/a"), ("/a", "/b c", "/a/b%20c"), ("/", "/b", "/b")]
         {
-            let tree = TreeUsage { path: below.into(), ..TreeUsage::default() };
-            assert_eq!(QuotaUsage::new(top.as_bytes(), &tree).path, expected);
+            let mut entry = AccountUsage::default();
+            entry.tree.get_or_insert_default().path = below.into();
+            assert_eq!(QuotaUsage::new(top.as_bytes(), &entry).path, expected);
         }
     }
 }

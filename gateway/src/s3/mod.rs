@@ -34,6 +34,7 @@ mod request;
 mod response;
 mod service;
 mod slot;
+mod uncounted;
 mod versions;
 
 pub use acl::Permissions;

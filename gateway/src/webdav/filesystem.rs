@@ -99,7 +99,10 @@ impl DavFileSystem for Share {
     fn create_dir<'a>(&'a self, path: &'a DavPath) -> FsFuture<'a, ()> {
         Box::pin(async move {
             self.begin_change()?;
-            make_dir(&self.fs, check_depth(path)?).await.map(drop).map_err(dav_error)
+            make_dir(&self.fs, check_depth(path)?)
+                .await
+                .map(drop)
+                .map_err(|error| self.failures.record_outage(error))
         })
     }
 

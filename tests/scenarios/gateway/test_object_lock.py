@@ -318,7 +318,7 @@ def test_an_identity_that_cannot_lock_stores_nothing_under_a_default_retention(s
 @pytest.mark.parametrize("key", ["new", "old"])
 def test_an_upload_that_a_quota_refuses_leaves_nothing(site, key):
     bucket = locked_bucket(locker(site))
-    site.dfs("quota", "set", f"/{bucket.name}", "--bytes", "10MiB")
+    site.dfs("quota", "set", f"/{bucket.name}", "--bytes", "5MiB")
     versions = [bucket.write("large", bytes(3 * MIB)), bucket.write("old")]
     fails("QuotaExceeded", bucket.write, key=key, body=bytes(3 * MIB), **retained())
     assert (bucket.versions(), bucket.read("old")) == (versions, b"data")

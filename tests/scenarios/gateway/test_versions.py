@@ -137,7 +137,7 @@ def test_a_read_only_file_from_a_mount_becomes_a_version(bucket):
 def test_a_refused_undelete_keeps_its_marker(site, bucket):
     bucket.write("key", bytes(100_000))
     marker = bucket.delete_object(Key="key")["VersionId"]
-    site.dfs("quota", "set", f"/{bucket.name}", "--bytes", "150000")
+    site.dfs("quota", "set", f"/{bucket.name}", "--bytes", "90000")
     fails("QuotaExceeded", bucket.delete_object, Key="key", VersionId=marker)
     assert bucket.versions("DeleteMarkers") == [marker]
 

@@ -13,7 +13,7 @@ use crate::s3::{OwnFiles, Permissions};
 use dfs_client::history::Progress;
 use dfs_client::tree::{Copier, Original, TreeCopy, TreeError};
 use dfs_client::v1::{DirEntry, Kind, SetAttr};
-use dfs_client::{ErrorCode, FileSystem, FsError, FsResult, Inode, InodeNo};
+use dfs_client::{FileSystem, FsResult, Inode, InodeNo};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -135,7 +135,9 @@ async fn check(entries: &[Node], dir: &Node, counter: &Progress) -> FsResult<u64
             walk.enter(node);
             if node.inode.is_file() {
                 require(&node.inode, READ).await.map_err(at(&node.path))?;
-                bytes = bytes.saturating_add(node.inode.attr().size);
+                // A copy keeps the holes, which count in no quota.
+                let attr = node.inode.attr();
+                bytes = bytes.saturating_add(attr.size.min(attr.blocks.saturating_mul(512)));
             }
             inodes += u64::from(is_copied(node.inode.attr().kind()));
             skipped += u64::from(!is_copied(node.inode.attr().kind()));
@@ -146,11 +148,7 @@ async fn check(entries: &[Node], dir: &Node, counter: &Progress) -> FsResult<u64
         nodes = page.nodes(|entry| !is_reserved(&entry.name)).await?;
     }
 
-    let space = dir.inode.space().await?;
-    let is_too_large = space.is_quota && bytes > space.free_bytes;
-    if is_too_large || space.free_files.is_some_and(|free| inodes > free) {
-        return Err(at(&dir.path)(FsError::new(ErrorCode::ErrorQuota, "the copy does not fit")));
-    }
+    dir.inode.check_quotas(bytes, inodes).await.map_err(at(&dir.path))?;
     Ok(skipped)
 }
 

@@ -15,7 +15,7 @@ use crate::http::{Failure, Field};
 use crate::s3::Permissions;
 use aws_lc_rs::digest::{SHA256, digest};
 use axum::body::Body;
-use dfs_client::{ErrorCode, File, FileSystem, FsError, Inode, Replacing};
+use dfs_client::{File, FileSystem, Inode, Replacing};
 use dfs_proto::limits::NAME_MAX;
 use futures::StreamExt;
 use hyper::StatusCode;
@@ -122,10 +122,7 @@ impl Upload {
         let dir = nearest(&self.fs, files::parent(&self.part_path)).await?;
         check_changeable(&dir.inode).await.map_err(at(&dir.path))?;
 
-        let space = dir.inode.space().await?;
-        if space.is_quota && self.size - self.stored() > space.free_bytes {
-            return Err(FsError::new(ErrorCode::ErrorQuota, "the file is larger than the space left").into());
-        }
+        dir.inode.check_quotas(self.size - self.stored(), 0).await?;
         Ok(dir.inode)
     }
 

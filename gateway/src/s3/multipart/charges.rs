@@ -6,15 +6,13 @@
 //!
 //! The links can outlast their upload, as after a restore. The sweep finds them by the cluster's list of quotas.
 
-use super::staging::{
-    PARALLEL_REMOVALS, Staging, is_id, is_private_dir, keep_no_history, list_names, quota_of,
-};
+use super::staging::{PARALLEL_REMOVALS, Staging, is_id, is_private_dir, keep_no_history, list_names};
 use crate::files::{self, found};
 use crate::s3::Store;
 use crate::s3::record::Record;
 use crate::s3::slot::Slot;
 use dfs_client::v1::tree_query::Topic;
-use dfs_client::v1::{DirEntry, Kind, Quota, SetAttr};
+use dfs_client::v1::{DirEntry, Kind, SetAttr};
 use dfs_client::{Cred, ErrorCode, FileSystem, FsResult, Inode, InodeNo, TEMPORARY_PREFIX};
 use dfs_proto::tree::S3_XATTR;
 use futures::{StreamExt, TryStreamExt};
@@ -32,8 +30,9 @@ impl Store<'_> {
 
         for name in slot.dir_names() {
             let Some(dir) = found(parent.child(name.as_bytes()).await)?.filter(Inode::is_dir) else { break };
-            let quota = found(async { quota_of(&self.gateway.tenants.own_inode(&dir).await?).await }.await)?;
-            if quota.unwrap_or_default() != Quota::default() {
+            let report = async { self.gateway.tenants.own_inode(&dir).await?.query_tree(Topic::Usage).await };
+            // Those of users and groups show as a quota without limits.
+            if found(report.await)?.unwrap_or_default().usages.iter().any(|tree| tree.quota.is_some()) {
                 chosen = Some(dir.attr().ino);
             }
             parent = dir;
@@ -149,7 +148,11 @@ pub async fn remove_if_orphaned(own: &FileSystem, parent: &Inode, name: &[u8]) -
 
 /// Does that in each directory with a quota. One directory's failure does not stop the others.
 pub async fn remove_orphaned_charges(own: &FileSystem) -> FsResult<()> {
-    for tree in own.inode("/").await?.query_tree(Topic::Quotas).await?.usages {
+    let quotas = own.inode("/").await?.quotas().await?;
+    let mut trees: Vec<_> = quotas.into_iter().filter_map(|entry| entry.tree).collect();
+    trees.dedup_by(|one, other| one.path == other.path);
+
+    for tree in trees {
         let path = files::join(b"/", tree.path.strip_prefix(b"/").unwrap_or(&tree.path));
         if let Err(error) = found(remove_orphans_at(own, &path).await) {
             let path = String::from_utf8_lossy(&path);

@@ -287,7 +287,7 @@ pub(super) async fn keep_no_history(dir: &Inode) {
     }
 }
 
-pub(super) async fn quota_of(dir: &Inode) -> FsResult<Quota> {
+async fn quota_of(dir: &Inode) -> FsResult<Quota> {
     Ok(dir.query_tree(Topic::Usage).await?.usages.pop().and_then(|tree| tree.quota).unwrap_or_default())
 }
 

@@ -9,6 +9,7 @@ use crate::s3::errors::Result;
 use crate::s3::object::Object;
 use crate::s3::record::{self, Content, Record};
 use crate::s3::slot::{Attempts, Slot};
+use crate::s3::uncounted;
 use dfs_client::v1::ChangeLock;
 use dfs_client::{ErrorCode, FsResult, Inode, Replacing};
 use futures::FutureExt;
@@ -33,9 +34,13 @@ async fn inherit_unsealed(draft: &Draft, source: &Inode) -> FsResult<()> {
 }
 
 impl Slot<'_> {
-    /// A copy by reference, with the source's permissions, time and record.
-    pub(super) async fn duplicate(&self, source: &Object, label: Label) -> Result<(Draft, Record)> {
-        let mut draft = self.create_draft().await?;
+    /// Makes a draft a copy by reference, with the source's permissions, time and record.
+    pub(super) async fn duplicate(
+        &self,
+        mut draft: Draft,
+        source: &Object,
+        label: Label,
+    ) -> Result<(Draft, Record)> {
         if source.inode.is_file() {
             source.append_to(&mut draft, &source.readable().read().await?, 0..source.size()).await?;
         }
@@ -55,7 +60,13 @@ impl Slot<'_> {
 
     /// The lock comes first, so that a refused one leaves no version behind.
     pub async fn make_twin(&self, source: &Object, label: Label, lock: Option<ChangeLock>) -> Result<Twin> {
-        let (draft, _) = self.duplicate(source, label).await?;
+        let draft = self.create_draft().await?;
+        if source.inode.is_file() && source.size() > 0 {
+            uncounted::pair(&self.store.gateway.tenants, source.inode.attr(), &draft.file.stat().await?)
+                .await?;
+        }
+
+        let (draft, _) = self.duplicate(draft, source, label).await?;
         let file = draft.file.inode().await?;
         let is_open = file.attr().mode & 0o077 != 0;
         if is_open {

@@ -1,0 +1,85 @@
+"""An object counts once in a quota, and a refusal names the quota."""
+
+import os
+
+import pytest
+from botocore.exceptions import ClientError
+
+from harness.basics import MIB, wait_for
+
+from .site import Bucket, fails
+
+DATA = bytes(3 * MIB)
+
+
+def limited(site, bucket):
+    site.dfs("quota", "set", f"/{bucket.name}", "--bytes", "4MiB")
+    return bucket
+
+
+def counts(site, bucket, mebibytes):
+    def counted():
+        return site.json("quota", "ls", f"/{bucket.name}")[0]["counted_bytes"] // MIB
+
+    wait_for(f"the quota counts {mebibytes} MiB", lambda: counted() == mebibytes)
+
+
+def test_the_latest_version_counts_once_and_older_ones_count_too(site, ann):
+    bucket = limited(site, Bucket(ann).versioned())
+    first = bucket.write("key", DATA)
+    counts(site, bucket, 3)
+    fails("QuotaExceeded", bucket.write, key="key", body=DATA)
+
+    marker = bucket.delete_object(Key="key")["VersionId"]
+    counts(site, bucket, 3)
+    bucket.delete_object(Key="key", VersionId=marker)
+    assert bucket.read("key") == DATA
+    counts(site, bucket, 3)
+
+    bucket.write("key", bytes(MIB // 2))
+    counts(site, bucket, 3)
+    bucket.delete_object(Key="key", VersionId=first)
+    counts(site, bucket, 0)
+
+    bucket.write("removed", DATA)
+    os.unlink(bucket.dir / "removed")
+    counts(site, bucket, 3)
+    site.dfs("fsck")
+
+
+@pytest.mark.parametrize("is_versioned", [False, True])
+def test_an_upload_in_parts_counts_once(site, ann, is_versioned):
+    bucket = limited(site, Bucket(ann).versioned() if is_versioned else Bucket(ann))
+    upload = bucket.begin_upload("key")
+    part = bucket.upload_part(Key="key", UploadId=upload["UploadId"], PartNumber=1, Body=DATA)
+    upload["MultipartUpload"]["Parts"][0]["ETag"] = part["ETag"]
+
+    fails("InvalidRequest", bucket.complete_multipart_upload, **upload, MpuObjectSize=1)
+    counts(site, bucket, 3)
+    bucket.complete_multipart_upload(**upload)
+    assert bucket.read("key") == DATA
+    counts(site, bucket, 3)
+
+
+def test_parts_count_in_a_users_quota_below_the_bucket(site, ann):
+    bucket = Bucket(ann)
+    bucket.write("homes/first")
+    site.dfs("quota", "set", f"/{bucket.name}/homes", "--each-user", "--bytes", "4MiB")
+
+    upload = bucket.begin_upload("homes/key")
+    part = {"Key": "homes/key", "UploadId": upload["UploadId"], "Body": DATA}
+    bucket.upload_part(**part, PartNumber=1)
+    fails("QuotaExceeded", bucket.upload_part, **part, PartNumber=2)
+
+
+def test_a_refusal_names_the_quota(site, ann):
+    bucket = Bucket(ann)
+    site.dfs("quota", "set", f"/{bucket.name}", "--bytes", "1000", "--files", "1")
+    refusal = f"the quota of 1000 bytes on /{bucket.name} has 1000 bytes left"
+
+    with pytest.raises(ClientError, match=refusal):
+        bucket.write("key", bytes(2000))
+    assert refusal in ann.dav("PUT", f"/{bucket.name}/key", bytes(2000)).data.decode()
+
+    wait_for("there is room for a file", lambda: ann.dav("PUT", f"/{bucket.name}/key", b"").status == 201)
+    assert f"on /{bucket.name} has 0 files left" in ann.dav("MKCOL", f"/{bucket.name}/dir").data.decode()
