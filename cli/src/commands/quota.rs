@@ -4,7 +4,7 @@ use super::undo;
 use crate::context::Context;
 use crate::error::{About, CliError};
 use crate::file_access::{Last, Remote, join};
-use crate::format::accounts::{parse_group, parse_user};
+use crate::format::accounts::{group_name, parse_group, parse_user, user_name};
 use crate::output::table;
 use crate::{Result, format, json};
 use dfs_client::v1::{AccountUsage, Quota, SetAllowance};
@@ -51,12 +51,21 @@ pub struct Owner {
     /// The quota of this group: a name or a number
     #[arg(long, value_parser = parse_group)]
     group: Option<Account>,
+    /// The default quota: that of each user who has none of their own in this directory
+    #[arg(long)]
+    each_user: bool,
+}
+
+impl Owner {
+    fn account(&self) -> Option<Account> {
+        if self.each_user { Some(Account::EachUser) } else { self.user.or(self.group) }
+    }
 }
 
 #[derive(clap::Args, Debug)]
 #[group(required = true, multiple = true)]
 pub struct Limits {
-    /// The limit on the sum of the file sizes, such as 100GiB
+    /// The limit on the allocated bytes, such as 100GiB
     #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
     bytes: Option<u64>,
     /// The limit on the number of files and directories
@@ -82,7 +91,7 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
     let dir = dir.as_bytes();
     let (place, attr) = remote.existing(dir, Last::Follow).await?;
     let ino = InodeNo(attr.ino);
-    let owner = owner.user.or(owner.group);
+    let owner = owner.account();
     let account = owner.unwrap_or(Account::All);
 
     match &command {
@@ -90,6 +99,12 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
             if limits.history.zip(limits.history_rows).is_some_and(|(history, _)| history.off) =>
         {
             Err(CliError::Usage("--history off takes no --history-rows".to_owned()))
+        }
+        Command::Set { limits, .. }
+            if account == Account::EachUser
+                && (limits.history.is_some() || limits.history_rows.is_some()) =>
+        {
+            Err(CliError::Usage("--each-user takes no history allowance: give the directory one".to_owned()))
         }
         Command::Set { limits, force, .. } => {
             let outcome = set(remote, ino, account, limits, *force).await;
@@ -102,16 +117,28 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
                 .set_quota(&remote.cred, ino, account, Quota::default(), None)
                 .await
                 .about(place.shown())?;
-            let whose = owner.map(|owner| format!(" for {owner}")).unwrap_or_default();
+            let whose = match account {
+                Account::User(uid) => format!(" for user {}", user_name(uid)),
+                Account::Group(gid) => format!(" for group {}", group_name(gid)),
+                Account::EachUser => " for each user".to_owned(),
+                _ => String::new(),
+            };
             context.output.summary(
                 &json::Directory { path: json::Name::new(dir) },
                 &format!("{} has no quota{whose} now", format::name(dir)),
             )
         }
         Command::Ls { .. } => {
-            let mut entries = remote.client.quotas(&remote.cred, ino).await.about(place.shown())?;
-            entries.retain(|entry| owner.is_none_or(|owner| owner.number() == entry.account));
-            let mut lines: Vec<_> = entries.iter().map(|entry| Line::new(dir, entry)).collect();
+            let mut lines = Vec::new();
+            for entry in remote.client.quotas(&remote.cred, ino).await.about(place.shown())? {
+                let line = Line::new(dir, &entry);
+                if entry.account == Account::EachUser.number() {
+                    lines.extend(users_with_default(remote, &line.path, owner).await?);
+                }
+                if owner.is_none_or(|owner| owner.number() == entry.account) {
+                    lines.push(line);
+                }
+            }
             lines.sort_by_cached_key(|line| line.path.clone());
 
             if context.output.json {
@@ -120,6 +147,20 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
             context.output.text(&show(&lines))
         }
     }
+}
+
+/// The users to whom a directory's default quota applies: the one who is asked for, or else those with files.
+async fn users_with_default(remote: &Remote, path: &[u8], owner: Option<Account>) -> Result<Vec<Line>> {
+    let users = match owner {
+        Some(user @ Account::User(_)) => user..=user,
+        Some(Account::EachUser) | None => Account::User(0)..=Account::User(u32::MAX),
+        Some(_) => return Ok(Vec::new()),
+    };
+
+    let (place, attr) = remote.existing(path, Last::Follow).await?;
+    let entries =
+        remote.client.usage_by_account(&remote.cred, InodeNo(attr.ino), users).await.about(place.shown())?;
+    Ok(entries.iter().filter(|entry| entry.is_default).map(|entry| Line::new(path, entry)).collect())
 }
 
 async fn set(
@@ -160,8 +201,19 @@ impl Line {
     }
 
     fn owner(&self) -> Option<String> {
-        let user = self.usage.user.as_ref().map(|name| format!("user:{name}"));
-        user.or_else(|| self.usage.group.as_ref().map(|name| format!("group:{name}")))
+        match &self.usage {
+            json::Usage { each_user: Some(_), .. } => Some("each user".to_owned()),
+            json::Usage { user: Some(name), default_quota: Some(_), .. } => {
+                Some(format!("user:{name} (default)"))
+            }
+            json::Usage { user: Some(name), .. } => Some(format!("user:{name}")),
+            json::Usage { group, .. } => group.as_ref().map(|name| format!("group:{name}")),
+        }
+    }
+
+    /// None: it has only limits.
+    fn counted(&self) -> Option<&json::Usage> {
+        self.usage.each_user.is_none().then_some(&self.usage)
     }
 }
 
@@ -169,9 +221,9 @@ impl Line {
 type Column = (&'static str, bool, fn(&Line) -> Option<String>);
 
 const COLUMNS: &[Column] = &[
-    (">SIZE", true, |line| line.usage.used_bytes.map(format::size)),
+    (">SIZE", true, |line| line.counted()?.counted_bytes.map(format::size)),
     (">LIMIT", true, |line| line.usage.quota_bytes.map(format::size)),
-    (">FILES", true, |line| line.usage.used_files.map(|files| files.to_string())),
+    (">FILES", true, |line| line.counted()?.counted_files.map(|files| files.to_string())),
     (">LIMIT", true, |line| line.usage.quota_files.map(|files| files.to_string())),
     (">HISTORY", false, |line| line.usage.history_bytes.map(format::size)),
     (">LIMIT", false, |line| line.usage.quota_history_bytes.map(format::size)),

@@ -189,11 +189,23 @@ pub struct Usage {
     pub files: u64,
     /// The number of directories below the top.
     pub directories: u64,
-    /// The limit on `bytes`, if any.
+    /// The limit on `counted_bytes`, if any.
     pub quota_bytes: Option<u64>,
-    /// The limit on files and directories together, if any.
+    /// The limit on `counted_files`, if any.
     pub quota_files: Option<u64>,
-    /// What counts in the quota: `bytes`, xattrs and open files without a name. Not in a plain `du`.
+    /// What counts in the quota: allocated bytes and xattrs, once for each file. Not in a plain `du`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub counted_bytes: Option<u64>,
+    /// Likewise: each file and directory once, and open files without a name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub counted_files: Option<u64>,
+    /// True: these limits are the default for each user, and have no use of their own.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub each_user: Option<bool>,
+    /// True: the user has the default limits.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub default_quota: Option<bool>,
+    /// `bytes`, xattrs and open files without a name. Not in a plain `du`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub used_bytes: Option<u64>,
     /// Likewise: files, directories and open files without a name.
@@ -243,6 +255,10 @@ impl Usage {
             directories: usage.directories,
             quota_bytes: quota.bytes,
             quota_files: quota.files,
+            counted_bytes: None,
+            counted_files: None,
+            each_user: None,
+            default_quota: None,
             used_bytes: None,
             used_files: None,
             history_bytes: None,
@@ -266,6 +282,10 @@ impl Usage {
         };
 
         Self {
+            counted_bytes: Some(entry.counted_bytes),
+            counted_files: Some(entry.counted_files),
+            each_user: (entry.account == Account::EachUser.number()).then_some(true),
+            default_quota: entry.is_default.then_some(true),
             used_bytes: Some(entry.used_bytes()),
             used_files: Some(entry.used_files()),
             history_bytes: entry.history.map(|history| history.bytes),

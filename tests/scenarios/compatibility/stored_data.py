@@ -210,6 +210,9 @@ def verify(cluster, tree):
         stored_buckets.verify_shared(cluster)
     if "./classes" in tree:
         verify_classes_and_limits(cluster)
+    if "./links/host" in tree:
+        quotas = cluster.json("quota", "ls", "/links")
+        assert [(one["counted_bytes"], one["quota_bytes"]) for one in quotas] == [(6, 1 << 20), (0, 1 << 20)]
     if "./owners" in tree:
         assert [(one["uid"], one["used_bytes"]) for one in cluster.json("quota", "ls", "/owners")] == [(5, 5)]
     for name, (_, form) in FORMS.items() if "./forms" in tree else []:

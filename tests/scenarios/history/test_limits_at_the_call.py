@@ -67,7 +67,7 @@ def test_a_window_never_accepts_more_than_the_quota(cluster, top):
         return accepted * step
 
     assert fill(limited(cluster, top / "dense", "--bytes", "20MiB"), MIB // 8) == 20 * MIB
-    assert fill(limited(cluster, top / "sparse", "--user", "0", "--bytes", "1GiB"), 128 * MIB) == 1024 * MIB
+    assert fill(limited(cluster, top / "sparse", "--user", "0", "--bytes", "20MiB"), 128 * MIB) == 160 * 128 * MIB
 
     shared = limited(cluster, top / "shared", "--user", "7", "--files", "300")
 
@@ -90,7 +90,7 @@ def test_a_window_follows_what_other_sessions_move_in(cluster, top):
     home = limited(cluster, top / "home", "--bytes", "1GiB")
     (home / "inbox").mkdir()
     (top / "tree").mkdir()
-    run("truncate", "-s", "1023M", top / "tree/large")
+    run("fallocate", "-l", "1023M", top / "tree/large")
 
     with open(home / "file", "wb", buffering=0) as file:
         cluster.dfs("mv", "/tree", "/home/inbox/tree")

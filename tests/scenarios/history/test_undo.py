@@ -332,7 +332,8 @@ def test_quotas_limit_concurrent_writers(cluster, a, b):
     (a / "inner/1").touch()
     os.rename(a / "a-0", a / "inner/2")
     fails(errno.EDQUOT, (b / "inner/3").touch)
-    fails(errno.EDQUOT, os.truncate, b / "inner/1", 20 * MIB)
+    with open(b / "inner/1", "wb") as file:
+        fails(errno.EDQUOT, os.posix_fallocate, file.fileno(), 0, 20 * MIB)
     fails(errno.EDQUOT, os.rename, b / "other", b / "inner/other")
     cluster.refused(1, "only root", "quota", "rm", "/work", **UNPRIVILEGED)
     assert [(q["path"], q["quota_files"]) for q in cluster.json("quota", "ls", "/work")] == [
@@ -358,13 +359,14 @@ def test_counters_equal_a_walk(cluster, a):
     """With links, moves, clones, sparse and open removed files, and a killed client."""
     populate(a / "x")
     (a / "y").mkdir()
-    cluster.dfs("quota", "set", "/work/y", "--bytes", "1TiB")
+    cluster.dfs("quota", "set", "/work/y", "--bytes", "50MiB")
     os.rename(a / "x/sub", a / "y/sub")
     run("cp", str(a / "x/big"), str(a / "y/clone"))
-    (a / "x/huge").touch()
+    run("fallocate", "-l", "51MiB", a / "x/huge")
     os.truncate(a / "x/huge", 2 << 40)
     for move in (os.link, os.rename):
         fails(errno.EDQUOT, move, a / "x/huge", a / "y/huge")
+    run("fallocate", "--punch-hole", "-l", "51MiB", a / "x/huge")
 
     victim = cluster.mount("victim") / "work"
     fd = os.open(victim / "x/big", os.O_WRONLY | os.O_APPEND)

@@ -27,7 +27,7 @@ def exceeds(call, *arguments):
 
 
 def used(cluster):
-    return [quota["used_bytes"] for quota in cluster.json("quota", "ls")]
+    return [quota["counted_bytes"] for quota in cluster.json("quota", "ls")]
 
 
 def test_files_without_a_name_count_until_they_are_closed(sandbox):
@@ -50,7 +50,7 @@ def test_files_without_a_name_count_until_they_are_closed(sandbox):
         return fd
 
     for hold in (removed_with_its_parent, replaced_while_it_is_read, lambda: create(top, data, os.O_TMPFILE)):
-        for grow in (lambda: os.pwrite(other, data, 0), lambda: os.ftruncate(other, len(data))):
+        for grow in (lambda: os.pwrite(other, data, 0), lambda: os.posix_fallocate(other, 0, len(data))):
             fd = hold()
             exceeds(grow)
             assert used(cluster) == [len(data)]
@@ -152,8 +152,8 @@ def test_users_and_groups_in_files_from_before_their_quotas(sandbox):
     exceeds((top / "second").touch)
     exceeds(os.chown, top / "roots", 1000, 1000)
     fd = os.open(top / "mine", os.O_WRONLY)
-    exceeds(os.pwrite, fd, b"x", MIB)
-    os.pwrite(fd, b"x", 1_000_000)
+    exceeds(os.pwrite, fd, bytes(500_000), MIB)
+    os.pwrite(fd, bytes(100_001), MIB)
     exceeds(os.fchown, fd, -1, 0)
     os.fsync(fd)
     exceeds(os.setxattr, fd, "user.b", bytes(60_000))
@@ -164,7 +164,7 @@ def test_users_and_groups_in_files_from_before_their_quotas(sandbox):
     shutil.rmtree(top)
     assert used(cluster) == []
     cluster.dfs("trash", "restore", "/top")
-    assert used(cluster) == [1_010_001]
+    assert used(cluster) == [710_001]
     cluster.dfs("fsck")
 
 
