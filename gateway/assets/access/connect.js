@@ -37,7 +37,7 @@ const uidNote = ({ uid, gid }) =>
         {},
         "Mount as a user with ",
         h("strong", {}, `uid ${uid}`),
-        `: your files belong to uid ${uid} and gid ${gid}, and the computer treats any other user as a stranger to them. `,
+        `. Your files belong to ${uid}:${gid}, so the computer denies any other uid access to the private ones. `,
         h("code", {}, "id -u"),
         " prints your uid there.",
       );

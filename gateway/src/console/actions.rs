@@ -3,6 +3,7 @@
 
 use super::messages::{Json, text};
 use super::user::User;
+use crate::files::is_within;
 use crate::http::Failure;
 use dfs_client::history::Progress;
 use hyper::StatusCode;
@@ -22,12 +23,29 @@ pub enum Subject {
         to: Vec<u8>,
         name: Option<Vec<u8>>,
     },
-    /// Restoring or purging. Without a number, whatever the trash has at the path.
-    Trash {
+    /// Without a number, this and the next are for whatever the trash has at the path.
+    RestoreTrash {
+        path: Vec<u8>,
+        number: Option<u64>,
+    },
+    Purge {
         path: Vec<u8>,
         number: Option<u64>,
     },
     Restore(Vec<u8>),
+}
+
+impl Subject {
+    fn excludes(&self, other: &Self) -> bool {
+        match (self, other) {
+            // The purge would destroy the files that the restore has not reached.
+            (Self::RestoreTrash { path: one, .. }, Self::Purge { path: other, .. })
+            | (Self::Purge { path: one, .. }, Self::RestoreTrash { path: other, .. }) => {
+                is_within(one, other) || is_within(other, one)
+            }
+            _ => self == other,
+        }
+    }
 }
 
 struct Action {
@@ -49,8 +67,9 @@ pub struct Running<'a> {
 impl Actions {
     pub fn begin(&self, subject: Subject, title: String) -> Result<Running<'_>, Failure> {
         let mut all = self.0.lock();
-        if let Some(same) = all.iter().find(|action| action.subject == subject) {
-            return Err(Failure::new(StatusCode::CONFLICT, format!("Still in progress: {}.", same.title)));
+        if let Some(other) = all.iter().find(|action| action.subject.excludes(&subject)) {
+            let line = format!("This was not begun. {} was still in progress.", other.title);
+            return Err(Failure::new(StatusCode::CONFLICT, line));
         }
 
         let action = Arc::new(Action { subject, title, progress: Progress::default() });
@@ -112,10 +131,22 @@ mod tests {
         let begin = |path: &str| actions.begin(Subject::Restore(path.into()), title("Restoring", &[path]));
 
         let first = begin("/a").unwrap();
-        assert_eq!(begin("/a").err().unwrap().to_string(), "Still in progress: Restoring /a.");
+        assert_eq!(
+            begin("/a").err().unwrap().to_string(),
+            "This was not begun. Restoring /a was still in progress."
+        );
         assert!(begin("/b").is_ok());
 
         drop(first);
         assert!(begin("/a").is_ok());
+    }
+
+    #[test]
+    fn nothing_is_purged_while_it_is_restored() {
+        let restore = Subject::RestoreTrash { path: b"/a/b".into(), number: Some(1) };
+        for (path, is_excluded) in [("/", true), ("/a/b", true), ("/a/b/c", true), ("/a/bc", false)] {
+            let purge = Subject::Purge { path: path.into(), number: None };
+            assert_eq!([restore.excludes(&purge), purge.excludes(&restore)], [is_excluded; 2], "{path}");
+        }
     }
 }

@@ -97,38 +97,47 @@ def test_a_removed_folder_has_only_what_went_with_it(site, home, user):
 
 
 def test_a_large_folder_shows_progress_and_no_action_runs_twice(site, home, user, own):
-    files = 1500
+    files = 250
     plant(home, *(f"many/{number}" for number in range(files)))
-    site.dfs("sync", site.top)
+    ok(user, "POST", "create-snapshot", path="/", id="all")
 
-    def observe(call, title, **values):
-        """Repeats the call while it runs."""
+    def observe(call, title, total, /, also_refused=None, **values):
+        """Slows the call down, and repeats it while it runs."""
 
-        def is_counting():
+        def counting():
             assert not first.done(), first.result()
             return [action for action in ok(user, "GET", "progress") if action["done"] and not action["checking"]]
 
+        site.dfs("limit", "set", "--identity", user.name, "--ops", 100)
         with ThreadPoolExecutor() as pool:
             first = pool.submit(ok, user, "POST", call, **values)
-            while not (actions := is_counting()):
-                pass
-            assert refusal(user, "POST", call, **values) == f"Still in progress: {title}."
-        assert [(action["title"], action["total"]) for action in actions] == [(title, files + 1)]
+            actions = wait_for("it has begun", counting)
+            site.dfs("limit", "set", "--identity", user.name, "--ops", 20)
+
+            assert f"{title} was still in progress" in refusal(user, "POST", call, **values)
+            if also_refused:
+                assert f"{title} was still in progress" in refusal(user, "POST", also_refused, path="/")
+            site.dfs("limit", "rm", "--identity", user.name)
+
+        assert [(action["title"], action["total"]) for action in actions] == [(title, total)]
         assert ok(user, "GET", "progress") == []
         return first.result()
 
-    ok(user, "GET", "session")
-    observe("copy-entries", "Copying /many", path="/", name="many", to="/")
-    [deleted] = observe("delete-entries", "Deleting /many", path="/", name="many")
+    observe("copy-entries", "Copying /many", files + 1, path="/", name="many", to="/")
+    [deleted] = observe("delete-entries", "Deleting /many", files + 1, path="/", name="many")
 
     own.goto(f"/#trash/many?tree={deleted['tree']}")
-    expect(shown(own)).to_have_count(100)
-    shown(own).last.scroll_into_view_if_needed()
-    expect(shown(own)).to_have_count(200)
-    assert len(set(shown(own).all_inner_texts())) == 200
-    assert names(ok(user, "GET", "search-trash", path="/", text="1499")) == ["/many/1499"]
+    for count in (100, 200, files):
+        expect(shown(own)).to_have_count(count)
+        shown(own).last.scroll_into_view_if_needed()
+    assert len(set(shown(own).all_inner_texts())) == files
+    assert names(ok(user, "GET", "search-trash", path="/", text="249")) == ["/many/249"]
 
-    observe("restore-trash", "Restoring /many", **deleted)
+    observe("restore-trash", "Restoring /many", files + 1, also_refused="empty-trash", **deleted)
+    assert len(os.listdir(home / "many")) == files
+
+    delete(user, "/many")
+    observe("restore", "Restoring /", None, path="/", id="all")
     assert sorted(os.listdir(home)) == ["many", "many (copy)"]
     assert len(os.listdir(home / "many")) == files
 

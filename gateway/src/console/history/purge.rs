@@ -61,7 +61,7 @@ pub async fn empty(user: User, Form(scope): Form<Scope>) -> Reply<Purged> {
     }
 
     refuse_during_alert(&user).await?;
-    let subject = Subject::Trash { path: scope.path.clone(), number: None };
+    let subject = Subject::Purge { path: scope.path.clone(), number: None };
     let action = user.tenant.actions.begin(subject, "Emptying the trash".to_owned())?;
     let progress = action.progress();
 
@@ -100,7 +100,7 @@ request! {
 
 pub async fn purge_tree(user: User, Form(request): Form<PurgeRequest>) -> Reply<Purged> {
     let number = request.tree?;
-    let subject = Subject::Trash { path: request.path.clone(), number };
+    let subject = Subject::Purge { path: request.path.clone(), number };
     let action = user.tenant.actions.begin(subject, title("Deleting", &[&request.path]))?;
     let progress = action.progress();
 

@@ -111,7 +111,7 @@ pub async fn restore(user: User, Form(request): Form<RestoreRequest>) -> Reply<R
     let RestoreRequest { path, id, tree, to } = request;
     let id = id?;
     let tree = tree?;
-    let subject = Subject::Trash { path: path.clone(), number: tree.or(id) };
+    let subject = Subject::RestoreTrash { path: path.clone(), number: tree.or(id) };
     let action = user.tenant.actions.begin(subject, title("Restoring", &[&path]))?;
 
     let fs = &user.fs;
