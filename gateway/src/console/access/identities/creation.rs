@@ -177,7 +177,7 @@ mod tests {
     #[test]
     fn a_lifetime_of_zero_is_not_endless() {
         assert_eq!(
-            ["expires=", "expires=0", "expires=2"].map(|form| check(form).unwrap().1),
+            ["expires=", "expires=0", "expires=2s"].map(|form| check(form).unwrap().1),
             [0, 1000, 2000]
         );
     }
