@@ -95,3 +95,32 @@ async fn no_inode_number_leads_into_the_history_of_others() {
     }
     secure.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_root_that_an_admin_chose_opens_the_snapshots_above_it() {
+    let secure = Secure::start().await;
+    secure.dir("/closed", 0o700).await;
+    let docs = secure.dir("/closed/docs", 0o755).await;
+    let mut admin = secure.attach(&secure.admin, hello()).await;
+    let snapshot = change(1, Change::CreateSnapshot(message!(CreateSnapshot { name: "s".into() })));
+    let earlier_docs = tree(&mut admin, snapshot).await.snapshots[0].attr.expect("attributes").ino - 1 + docs;
+    secure.set("/closed", 0o755, 0).await;
+
+    let tenant = secure.identity("tenant", message!(IdentityRow { root: docs }), 0).await;
+    let mut session = secure.attach(&tenant, hello()).await;
+    let listed = tree(&mut session, report(1, Topic::SnapshotsAbove, "")).await.snapshots;
+    assert_eq!(listed[0].attr.expect("attributes").ino, earlier_docs);
+    assert!(session.send(op!(query ReadDir { ino: earlier_docs })).await.is_ok());
+
+    let ann = secure.identity("ann", message!(IdentityRow { user: Some(user(1000)) }), 0).await;
+    let key = PrivateKey::generate().expect("a key");
+    let request = message!(PersonalRequest { root: docs, public_key: key.public().to_vec().into() });
+    let channel = channel(&ann, secure.cluster.master.address()).await;
+    let issued = IdentitiesClient::new(channel).issue_personal(request).await;
+    let certificates = issued.expect("issued").into_inner().certificates.expect("certificates");
+
+    let mut session = secure.attach(&with(Credential::new(certificates, key).expect("valid")), hello()).await;
+    assert_eq!(session.send(op!(query ReadDir { ino: earlier_docs })).await, Err(ErrorCode::ErrorStale));
+    assert_eq!(session.send(report(1, Topic::SnapshotsAbove, "")).await, Err(ErrorCode::ErrorNotPermitted));
+    secure.stop().await;
+}

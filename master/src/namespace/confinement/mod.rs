@@ -40,8 +40,14 @@ impl<'c> Confinement<'c> {
     }
 
     fn locate(&self, scope: &Scope, ino: InodeNo) -> FsResult<Location> {
-        scope::locate_among(&*self.namespace.kv(), scope, ino, &mut self.reached.lock())
-            .map_err(|error| store_failed("locating an inode", &error))
+        let kv = self.namespace.kv();
+        let failed = |error: std::io::Error| store_failed("locating an inode", &error);
+
+        // Its holder has chosen the root, which may have been closed to them when such a snapshot was taken.
+        if self.rule.is_personal && scope::is_in_snapshot_above(&*kv, scope, ino).map_err(failed)? {
+            return Ok(Location::Outside);
+        }
+        scope::locate_among(&*kv, scope, ino, &mut self.reached.lock()).map_err(failed)
     }
 
     /// Refuses an inode that no path from the session's root leads to.
@@ -75,6 +81,13 @@ impl<'c> Confinement<'c> {
     /// Checks the inode of a query.
     pub fn check_query(&self, query: &v1::Query) -> FsResult<()> {
         let Some(op) = query.op.as_ref().filter(|_| self.rule.scope.is_some()) else { return Ok(()) };
+        let lists_above =
+            matches!(op, query::Op::Tree(tree) if tree.topic() == v1::tree_query::Topic::SnapshotsAbove);
+        if self.rule.is_personal && lists_above {
+            let text = "the snapshots above a mount need a credential of your own";
+            return Err(FsError::new(ErrorCode::ErrorNotPermitted, text));
+        }
+
         match op.clone().inode_mut().map(|ino| InodeNo(*ino)) {
             // An open directory that has left the subtree must not lead further.
             Some(dir) if matches!(op, query::Op::Lookup(_) | query::Op::ReadDir(_) | query::Op::Tree(_)) => {
