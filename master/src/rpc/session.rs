@@ -329,8 +329,9 @@ fn held_opens(
     let allowed = opens.into_iter().map(|open| {
         let [reader, writer] = [open.reader, open.writer].map(|cred| cred.map(|cred| rule.cred(Some(cred))));
         let ino = InodeNo(open.ino);
-        let (read, write) = state::access_of_holder(&*kv, ino, reader.as_ref(), writer.as_ref())
-            .map_err(|error| store_failed("looking at open files", &error))?;
+        let (read, write) =
+            state::access_of_holder(&*kv, ino, reader.as_ref(), writer.as_ref(), !rule.is_personal)
+                .map_err(|error| store_failed("looking at open files", &error))?;
         Ok((ino, open.count, Access { read, write }))
     });
     allowed.collect()

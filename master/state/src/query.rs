@@ -511,11 +511,13 @@ fn layout_of(
 
 /// The read and write access of a client that reclaims an open file: what its user could open now, or owns.
 /// An open thus survives a failover unless the user lost the permission meanwhile.
+/// `runs_programs`: the client may read what its user may execute.
 pub fn access_of_holder(
     kv: &dyn Kv,
     ino: InodeNo,
     reader: Option<&Cred>,
     writer: Option<&Cred>,
+    runs_programs: bool,
 ) -> io::Result<(bool, bool)> {
     views::read(kv, |kv| {
         let tx = Tx::new(kv);
@@ -531,7 +533,7 @@ pub fn access_of_holder(
             None => Ok(false),
         };
 
-        let executes = may(reader, EXEC)?;
+        let executes = runs_programs && may(reader, EXEC)?;
         Ok((executes || may(reader, READ)?, may(writer, permissions::WRITE)?))
     })
 }

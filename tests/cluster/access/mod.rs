@@ -4,6 +4,7 @@ mod audit;
 mod confinement;
 mod history;
 mod lifetime;
+mod personal;
 mod sharing;
 mod table;
 

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use tonic::Code;
 
 /// Who passes: `a`dmin, `m`achine, `u`ser, `c`hunk daemon, `M`aster, and `t`: TLS without a credential.
-const RPCS: &[(&str, &str)] = &[
+pub(super) const RPCS: &[(&str, &str)] = &[
     ("Session/Attach", "amu"),
     ("Control/Attach", "c"),
     ("Raft/Append", "M"),
@@ -98,7 +98,7 @@ fn definitions() -> Vec<String> {
 }
 
 /// Sends an empty request. Returns the refusal, if it is about the credential.
-async fn refusal(address: &str, env: &Env, rpc: &str) -> Option<String> {
+pub(super) async fn refusal(address: &str, env: &Env, rpc: &str) -> Option<String> {
     let mut client = tonic::client::Grpc::new(channel(env, address).await);
     client.ready().await.expect("ready");
     let path = format!("/dfs.v1.{rpc}").parse().expect("a path");

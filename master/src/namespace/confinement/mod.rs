@@ -188,6 +188,10 @@ impl<'c> Confinement<'c> {
             request::Op::Hold(v1::Hold { op: Some(op) }) => {
                 if let hold::Op::Open(open) = op {
                     open.beside &= !rule.restricts_reads;
+                    // On the mount, the user cannot read a file that they may only execute.
+                    if rule.is_personal {
+                        open.read |= std::mem::take(&mut open.exec);
+                    }
                 }
                 Vec::from_iter(op.inode_mut())
             }
