@@ -4,15 +4,12 @@ use crate::error::CliError;
 use crate::file_access::Remote;
 use crate::machine_files::{ADMIN_CREDENTIAL, CLIENT_CREDENTIAL};
 use crate::output::Output;
-use crate::personal::InMount;
 use crate::settings::Unusable;
 use crate::{Result, settings};
 use dfs_client::ClientConfig;
-use dfs_client::personal::PersonalAccess;
-use dfs_client::settings::{CREDENTIAL_VARIABLE, parse_masters};
+use dfs_client::settings::CREDENTIAL_VARIABLE;
 use dfs_env::Env;
-use dfs_transport::tls::{Credential, MutualTls};
-use std::io::ErrorKind;
+use dfs_transport::tls::Credential;
 use std::path::{Path, PathBuf};
 
 /// The global options and output settings that every command receives.
@@ -36,7 +33,7 @@ impl Context {
         }
     }
 
-    fn load_settings(&self) -> Result<ClientConfig, Unusable> {
+    pub fn load_settings(&self) -> Result<ClientConfig, Unusable> {
         settings::load(
             &self.env,
             self.config_file.as_deref(),
@@ -46,57 +43,7 @@ impl Context {
         )
     }
 
-    /// Has a mount stand in for the settings and the credential, if this user lacks what the cluster needs.
-    pub async fn fall_back_to_mount(&mut self) -> Result {
-        if self.has_chosen_credential() {
-            return Ok(());
-        }
-
-        let (mount, access) = match self.load_settings() {
-            Ok(config) => {
-                let has_credential =
-                    config.secured(self.env.clone()).is_ok_and(|env| MutualTls::of(&env).is_some());
-                if has_credential {
-                    return Ok(());
-                }
-
-                // These settings may well work, so the mount's failure is none of the command.
-                let Some(mount) = InMount::named() else { return Ok(()) };
-                match mount.access(&self.env).await {
-                    Ok(access) if access.is_required && shares_master(&access, &config.masters) => {
-                        (mount, access)
-                    }
-                    _ => return Ok(()),
-                }
-            }
-            Err(Unusable { kind: Some(ErrorKind::PermissionDenied | ErrorKind::NotFound), .. }) => {
-                let Some(mount) = InMount::named().map_or_else(InMount::implied, |named| Ok(Some(named)))?
-                else {
-                    return Ok(());
-                };
-                let access = mount.access(&self.env).await?;
-
-                let chosen = self.masters.as_deref().and_then(|list| parse_masters(list, "").ok());
-                if chosen.is_some_and(|chosen| !chosen.is_empty() && !shares_master(&access, &chosen)) {
-                    return Ok(());
-                }
-                (mount, access)
-            }
-            Err(_) => return Ok(()),
-        };
-
-        let config = ClientConfig { name: "dfs".to_owned(), ..access.config };
-        self.env = access.env;
-        self.through_mount = Some((mount.point, settings::with_timeouts(config, self.timeout_s)));
-        Ok(())
-    }
-
-    /// Whether this machine has settings or a credential that are closed to this user.
-    pub fn may_not_read_settings(&self) -> bool {
-        matches!(self.load_settings(), Err(Unusable { kind: Some(ErrorKind::PermissionDenied), .. }))
-    }
-
-    fn has_chosen_credential(&self) -> bool {
+    pub fn has_chosen_credential(&self) -> bool {
         self.credential.is_some()
             || self.config_file.is_some()
             || std::env::var_os(CREDENTIAL_VARIABLE).is_some_and(|path| !path.is_empty())
@@ -147,8 +94,4 @@ impl Context {
         closed?;
         Ok(value)
     }
-}
-
-fn shares_master(access: &PersonalAccess, masters: &[String]) -> bool {
-    access.config.masters.iter().any(|master| masters.contains(master))
 }

@@ -1,16 +1,99 @@
-//! Chooses the mount through which a user without a credential works, and the directory that is the root then.
+//! Decides whether a mount stands in for a user's settings and credential, and which.
 
-use crate::error::CliError;
-use crate::{Result, format, mount_table};
+use crate::context::Context;
+use crate::error::{CliError, io_reason};
+use crate::settings::Unusable;
+use crate::{Result, format, mount_table, settings};
+use dfs_client::ClientConfig;
+use dfs_client::mount_ioctl::Description;
 use dfs_client::personal::PersonalAccess;
+use dfs_client::settings::parse_masters;
 use dfs_env::Env;
+use dfs_transport::tls::MutualTls;
+use std::ffi::OsString;
 use std::io::ErrorKind;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// How long a command with settings that may work waits for a mount's description.
+const DESCRIPTION_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Context {
+    /// Has a mount stand in, if this user lacks what the cluster needs. `operands`: those that may be paths of
+    /// the cluster.
+    pub async fn fall_back_to_mount(&mut self, operands: &[OsString]) -> Result {
+        if self.has_chosen_credential() {
+            return Ok(());
+        }
+
+        let named = operands.iter().map(Path::new).filter(|path| path.is_absolute()).find_map(InMount::of);
+        let found = match self.load_settings() {
+            Ok(config) => self.for_missing_credential(&config, named).await,
+            Err(Unusable { is_closed: true, masters, .. }) => {
+                self.for_missing_settings(&masters, named).await?
+            }
+            Err(Unusable { is_empty: true, .. }) => self.for_missing_settings(&[], named).await?,
+            Err(_) => None,
+        };
+
+        if let Some((mount, access)) = found {
+            let config = ClientConfig { name: "dfs".to_owned(), ..access.config };
+            self.env = access.env;
+            self.through_mount = Some((mount.point, settings::with_timeouts(config, self.timeout_s)));
+        }
+        Ok(())
+    }
+
+    /// These settings may well work, so a mount's failure is none of the command.
+    async fn for_missing_credential(
+        &self,
+        config: &ClientConfig,
+        named: Option<InMount>,
+    ) -> Option<(InMount, PersonalAccess)> {
+        if MutualTls::of(&config.secured(self.env.clone()).ok()?).is_some() {
+            return None;
+        }
+
+        let mount = named.or_else(InMount::of_working_dir)?;
+        if !mount.has_credential().await {
+            return None;
+        }
+
+        let access = mount.access(&self.env, self.timeout_s).await.ok()?;
+        (access.is_required && shares_master(&access, &config.masters)).then_some((mount, access))
+    }
+
+    /// `configured`: the masters that the settings name, as far as they can be read.
+    async fn for_missing_settings(
+        &self,
+        configured: &[String],
+        named: Option<InMount>,
+    ) -> Result<Option<(InMount, PersonalAccess)>> {
+        // A path in a mount says more than the settings which cluster is meant.
+        let mut meant = parse_masters(self.masters.as_deref().unwrap_or_default(), "").unwrap_or_default();
+        if meant.is_empty() && named.is_none() {
+            meant = configured.to_vec();
+        }
+
+        let mount = match named.or_else(InMount::of_working_dir).or_else(InMount::of_home) {
+            Some(mount) => mount,
+            None if let Some(mount) = InMount::only()? => mount,
+            None => return Ok(None),
+        };
+        let access = mount.access(&self.env, self.timeout_s).await?;
+        Ok((meant.is_empty() || shares_master(&access, &meant)).then_some((mount, access)))
+    }
+}
+
+fn shares_master(access: &PersonalAccess, masters: &[String]) -> bool {
+    access.config.masters.iter().any(|master| masters.contains(master))
+}
 
 /// A path in a mount of dfs.
-pub struct InMount {
-    pub point: PathBuf,
+struct InMount {
+    point: PathBuf,
     path: PathBuf,
 }
 
@@ -20,54 +103,62 @@ impl InMount {
         Some(Self { point: mount_table::dfs_mount_of(&path)?, path })
     }
 
-    /// The first absolute path of the command line that is in a mount, or else the working directory.
-    pub fn named() -> Option<Self> {
-        let arguments = std::env::args_os().skip(1).map(PathBuf::from);
-        let mut paths = arguments.filter(|path| path.is_absolute()).chain(std::env::current_dir());
-        paths.find_map(|path| Self::of(&path))
+    fn of_working_dir() -> Option<Self> {
+        Self::of(&std::env::current_dir().ok()?)
     }
 
-    /// For a command that names no mount: the user's home, or the only mount.
-    pub fn implied() -> Result<Option<Self>> {
+    fn of_home() -> Option<Self> {
+        Self::of(&std::env::home_dir()?)
+    }
+
+    fn only() -> Result<Option<Self>> {
         let mut points = mount_table::dfs_mounts().unwrap_or_default();
         points.sort();
         points.dedup();
 
-        match &points[..] {
-            [] => Ok(None),
-            [point] => Ok(Self::of(point)),
-            [first, second, ..] => {
-                let home = std::env::home_dir().and_then(|home| Self::of(&home));
-                let advice = format!(
-                    "without a credential, give a path in a mount, or change to one, such as {} or {}",
-                    shown(first),
-                    shown(second)
-                );
-                home.map(Some).ok_or(CliError::Usage(advice))
-            }
+        if let [first, second, ..] = &points[..] {
+            return Err(CliError::Usage(format!(
+                "without a credential, give a path in a mount, or change to one, such as {} or {}",
+                shown(first),
+                shown(second)
+            )));
         }
+        Ok(points.first().and_then(|point| Self::of(point)))
     }
 
-    /// The root is the top of the mount, or the highest directory on the way that the user may list.
-    pub async fn access(&self, env: &Env) -> Result<PersonalAccess> {
-        let mut dirs: Vec<_> = self.path.ancestors().take_while(|dir| dir.starts_with(&self.point)).collect();
-        let mut cause = "you may not list it".to_owned();
+    /// The directories from the mount's top down to the path.
+    fn dirs(&self) -> Vec<PathBuf> {
+        let up = self.path.ancestors().take_while(|dir| dir.starts_with(&self.point));
+        up.map(Path::to_owned).collect::<Vec<_>>().into_iter().rev().collect()
+    }
 
-        while let Some(dir) = dirs.pop() {
-            match PersonalAccess::below(env.clone(), dir).await {
-                Ok(access) => return Ok(access),
-                Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
-                Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => break,
-                Err(error) => {
-                    cause = error.to_string();
+    async fn has_credential(&self) -> bool {
+        let dirs = self.dirs();
+        let describe =
+            move || dirs.iter().filter(|dir| dir.is_dir()).find_map(|dir| Description::of(dir).ok());
+        let answer = timeout(DESCRIPTION_TIMEOUT, tokio::task::spawn_blocking(describe)).await;
+        matches!(answer, Ok(Ok(Some(Description { has_credential: true, .. }))))
+    }
+
+    /// The root is the highest directory on the way for which the mount gives a credential.
+    async fn access(&self, env: &Env, timeout_s: Option<u64>) -> Result<PersonalAccess> {
+        let limit = timeout_s.map_or(Duration::MAX, Duration::from_secs);
+        let mut cause = "the mount does not answer".to_owned();
+
+        for dir in self.dirs() {
+            match timeout(limit, PersonalAccess::below(env.clone(), &dir)).await {
+                Ok(Ok(access)) => return Ok(access),
+                Ok(Err(error)) if error.kind() == ErrorKind::PermissionDenied => cause = io_reason(&error),
+                Ok(Err(error)) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+                    cause = io_reason(&error);
                     break;
                 }
+                Ok(Err(_)) | Err(_) => break,
             }
         }
-        Err(CliError::Failed(format!(
-            "you have no credential, and {} gives you none: {cause}",
-            shown(&self.point)
-        )))
+
+        let point = shown(&self.point);
+        Err(CliError::Failed(format!("you have no credential, and {point} gives you none: {cause}")))
     }
 }
 

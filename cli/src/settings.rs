@@ -5,7 +5,7 @@ use crate::Result;
 use crate::error::CliError;
 use dfs_client::ClientConfig;
 use dfs_client::settings::{
-    AUTHORITY_VARIABLE, DEFAULT_PATH, SettingsError, load_with_credential, parse_masters,
+    AUTHORITY_VARIABLE, DEFAULT_PATH, SettingsError, load_with_credential, parse, parse_masters,
 };
 use dfs_env::Env;
 use dfs_proto::limits::OPERATION_MS;
@@ -16,19 +16,12 @@ use std::time::Duration;
 /// Why there are no settings.
 pub struct Unusable {
     pub error: CliError,
-    /// Why they or their credential cannot be read. None: they are wrong.
-    pub kind: Option<ErrorKind>,
-}
-
-impl From<SettingsError> for Unusable {
-    fn from(error: SettingsError) -> Self {
-        let kind = match &error {
-            SettingsError::Read { cause, .. } | SettingsError::Authority(cause) => Some(cause.kind()),
-            SettingsError::NoMasters => Some(ErrorKind::NotFound),
-            SettingsError::Parse { .. } | SettingsError::Address { .. } => None,
-        };
-        Self { error: CliError::Usage(error.to_string()), kind }
-    }
+    /// This user may not read them, or their credential.
+    pub is_closed: bool,
+    /// They name no master.
+    pub is_empty: bool,
+    /// The masters in the files that can be read.
+    pub masters: Vec<String>,
 }
 
 /// The settings for this run. Both files have the keys of `deploy/client.toml`.
@@ -39,14 +32,15 @@ pub fn load(
     credential: Option<&Path>,
     timeout_s: Option<u64>,
 ) -> Result<ClientConfig, Unusable> {
+    let user_file =
+        named_file.map(Path::to_owned).or_else(|| own_file(|name| std::env::var_os(name).map(PathBuf::from)));
+    let unusable = |error| explain(&error, user_file.as_deref());
     let load_with =
         |file: Option<&Path>, masters: Option<&str>| load_with_credential(env, file, masters, credential);
     if let Some(list) = masters {
-        parse_masters(list, "--masters or DFS_MASTERS")?;
+        parse_masters(list, "--masters or DFS_MASTERS").map_err(unusable)?;
     }
 
-    let user_file =
-        named_file.map(Path::to_owned).or_else(|| own_file(|name| std::env::var_os(name).map(PathBuf::from)));
     let file = user_file.as_deref().filter(|path| named_file.is_some() || path.exists());
     let inherits = named_file.is_none() && file.is_some() && Path::new(DEFAULT_PATH).exists();
     let mut config = match load_with(file, masters) {
@@ -56,24 +50,14 @@ pub fn load(
         }
         result => result,
     }
-    .map_err(|error| match error {
-        SettingsError::NoMasters => Unusable {
-            kind: Some(ErrorKind::NotFound),
-            error: CliError::Usage(format!(
-                "no masters: give --masters HOST:PORT,… or set DFS_MASTERS \
-             (for a local cluster: . .dfs/cluster.env), or write masters = [\"host:port\"] to {}",
-                user_file.as_deref().unwrap_or(Path::new(DEFAULT_PATH)).display()
-            )),
-        },
-        error => error.into(),
-    })?;
+    .map_err(unusable)?;
 
     // The machine's credential or TLS authority also applies to a user who has a personal settings file.
     let names_no_authority =
         config.authority_file.is_none() && std::env::var_os(AUTHORITY_VARIABLE).is_none();
     if names_no_authority && inherits {
         // The machine's file may name no masters: these are known.
-        let machine = load_with(None, Some(&config.masters.join(",")))?;
+        let machine = load_with(None, Some(&config.masters.join(","))).map_err(unusable)?;
         config.authority_file = machine.authority_file;
     }
 
@@ -81,6 +65,25 @@ pub fn load(
         "dfs".clone_into(&mut config.name);
     }
     Ok(with_timeouts(config, timeout_s))
+}
+
+fn explain(error: &SettingsError, user_file: Option<&Path>) -> Unusable {
+    let is_empty = matches!(error, SettingsError::NoMasters);
+    let is_closed = matches!(error, SettingsError::Read { cause, .. } | SettingsError::Authority(cause) if cause.kind() == ErrorKind::PermissionDenied);
+    let masters_in = |file: &Path| Some(parse(file, &std::fs::read_to_string(file).ok()?).ok()?.masters);
+    let mut lists = user_file.into_iter().chain([Path::new(DEFAULT_PATH)]).filter_map(masters_in);
+    let masters = lists.find(|masters| !masters.is_empty()).unwrap_or_default();
+
+    let line = if is_empty {
+        format!(
+            "no masters: give --masters HOST:PORT,… or set DFS_MASTERS \
+             (for a local cluster: . .dfs/cluster.env), or write masters = [\"host:port\"] to {}",
+            user_file.unwrap_or(Path::new(DEFAULT_PATH)).display()
+        )
+    } else {
+        error.to_string()
+    };
+    Unusable { error: CliError::Usage(line), is_closed, is_empty, masters }
 }
 
 /// Settings with the time-outs that the user asks for. Mounts may wait for ever for a cluster

@@ -12,8 +12,8 @@
 //! makes no sense as a path of the cluster: a command that works without a mount must not act elsewhere beside
 //! one. If it makes sense both ways, it is the cluster's, but is refused while the shell is in that mount.
 //!
-//! A session with a personal credential exists only beside a mount. For it, a path in a mount is never the
-//! cluster's, and may get there through symlinks.
+//! A session with a personal credential exists only beside a mount. For it, a path may get into the mount
+//! through symlinks, and is refused if it leads to different files both ways.
 
 use crate::current_dir::{CWD_VARIABLE, CurrentDir};
 use crate::error::{About, CliError};
@@ -273,6 +273,12 @@ impl Remote {
                 "'{typed}' leads out of the mount or directory that this command works in"
             ))
         })?;
+
+        // The commands print paths from the root, and one of those may look like a path in the mount.
+        let literal = self.number_at(typed.as_os_str().as_bytes()).await;
+        if literal.is_some() && typed != point && literal != self.number_at(&translated).await {
+            return Err(ambiguous(typed, &translated));
+        }
         Ok(Some(translated))
     }
 

@@ -150,6 +150,8 @@ pub struct Description {
     /// The number by which an unconfined client knows the root of the mount's identity. 0: unknown.
     #[prost(uint64, tag = "4")]
     pub root: u64,
+    #[prost(bool, tag = "5")]
+    pub has_credential: bool,
 }
 
 impl Description {
@@ -179,7 +181,7 @@ pub struct AccessRequest {
 /// How the caller can reach the mount's cluster.
 #[derive(Clone, prost::Message)]
 pub struct AccessReply {
-    /// Why it cannot. The other fields are then unset.
+    /// Why it cannot.
     #[prost(string, optional, tag = "1")]
     pub problem: Option<String>,
     #[prost(string, repeated, tag = "2")]
@@ -192,6 +194,9 @@ pub struct AccessReply {
     /// The path of the CA certificate of a mount that has TLS, but no credential.
     #[prost(bytes = "vec", optional, tag = "5")]
     pub authority_file: Option<Vec<u8>>,
+    /// With `problem`: a directory further down may do.
+    #[prost(bool, tag = "6")]
+    pub is_masked: bool,
 }
 
 impl AccessReply {

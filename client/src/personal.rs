@@ -11,8 +11,8 @@ use crate::mount_ioctl::AccessReply;
 use crate::{Client, ClientConfig};
 use dfs_admin::Policy;
 use dfs_env::Env;
-use dfs_proto::FsResult;
-use dfs_proto::v1::PersonalRequest;
+use dfs_proto::v1::{ErrorCode, PersonalRequest};
+use dfs_proto::{FsError, FsResult};
 use dfs_transport::tls::credential::PrivateKey;
 use dfs_transport::tls::{Credential, MutualTls, Subject};
 use std::ffi::OsString;
@@ -41,7 +41,8 @@ impl PersonalAccess {
     /// as the runtime lasts.
     ///
     /// # Errors
-    /// One line that says why the mount gives no credential.
+    /// One line that says why the mount gives no credential. After `PermissionDenied`, it may give one for a
+    /// directory further down.
     pub async fn below(env: Env, dir: &Path) -> io::Result<Self> {
         let key = PrivateKey::generate()?;
         let reply = ask(dir, &key).await?;
@@ -69,6 +70,9 @@ async fn ask(dir: &Path, key: &PrivateKey) -> io::Result<AccessReply> {
     };
 
     match reply? {
+        Ok(AccessReply { problem: Some(problem), is_masked: true, .. }) => {
+            Err(io::Error::new(io::ErrorKind::PermissionDenied, problem))
+        }
         Ok(AccessReply { problem: Some(problem), .. }) => Err(io::Error::other(problem)),
         Err(error) if error.raw_os_error() == Some(libc::ENOTTY) => {
             Err(io::Error::other("an earlier release serves the mount"))
@@ -104,6 +108,12 @@ async fn renew(tls: &MutualTls, dir: &Path) -> io::Result<()> {
 }
 
 impl Client {
+    /// Whether it authenticates.
+    #[must_use]
+    pub fn has_credential(&self) -> bool {
+        MutualTls::of(self.connection().0).is_some()
+    }
+
     /// The mount's part. It must have established who asks, and with which rights.
     ///
     /// # Errors
@@ -122,7 +132,12 @@ impl Client {
             reply.masters.push(leader);
         }
 
-        if MutualTls::of(env).is_none() {
+        if !self.has_credential() {
+            if request.read_only {
+                let text = "the mount is read-only, and has no credential that could make a command so";
+                return Err(FsError::new(ErrorCode::ErrorReadOnly, text));
+            }
+
             reply.authority_file =
                 config.authority_file.as_ref().map(|path| path.as_os_str().as_bytes().to_vec());
             return Ok(reply);

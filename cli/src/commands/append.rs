@@ -22,7 +22,7 @@ pub struct Args {
     source: OsString,
     /// The file to append to; created if it does not exist
     #[arg(value_name = "REMOTE")]
-    target: OsString,
+    pub target: OsString,
 }
 
 pub async fn run(context: &Context, args: Args) -> Result {

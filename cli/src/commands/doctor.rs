@@ -43,10 +43,10 @@ pub async fn run(context: &mut Context) -> Result {
     report.check_fuse()?;
     report.check_programs();
 
-    if let Err(error) = context.fall_back_to_mount().await {
+    if let Err(error) = context.fall_back_to_mount(&[]).await {
         report.fail("credential", error.line().unwrap_or_default(), ASK_FOR_CREDENTIAL);
     } else if let Err(error) = report.check_connection(context).await {
-        let fix = if context.may_not_read_settings() {
+        let fix = if context.load_settings().is_err_and(|unusable| unusable.is_closed) {
             "ask an admin to mount the cluster here: on a mount you need no credential"
         } else {
             "correct the setting, or create one with `dfs cluster join` or `dfs local up`"

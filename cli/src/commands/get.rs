@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 pub struct Args {
     /// Remote files or directories; with several paths, the last is the local target
     #[arg(required = true, value_name = "PATH")]
-    paths: Vec<OsString>,
+    pub paths: Vec<OsString>,
     /// Include directories and their contents
     #[arg(short, long)]
     recursive: bool,

@@ -65,6 +65,7 @@ use crate::output::Output;
 use crate::{Result, arguments, json, local};
 use clap::{CommandFactory, Parser, Subcommand};
 use dfs_env::Env;
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 const AFTER_HELP: &str = "\
@@ -237,6 +238,17 @@ enum Command {
 }
 
 impl Command {
+    /// The arguments that may be paths of the cluster.
+    fn remote_operands(&self) -> Vec<OsString> {
+        match self {
+            Self::Put(put::Args { target, .. }) | Self::Append(append::Args { target, .. }) => {
+                vec![target.clone()]
+            }
+            Self::Get(get::Args { paths, .. }) => paths[..paths.len().max(2) - 1].to_vec(),
+            _ => std::env::args_os().skip(1).collect(),
+        }
+    }
+
     /// Whether a user can run it with the rights that a mount gives.
     const fn is_personal(&self) -> bool {
         matches!(
@@ -285,7 +297,7 @@ pub async fn run(cli: Cli) -> Result {
         through_mount: None,
     };
     if cli.command.is_personal() {
-        Box::pin(context.fall_back_to_mount()).await?;
+        Box::pin(context.fall_back_to_mount(&cli.command.remote_operands())).await?;
     }
 
     match cli.command {

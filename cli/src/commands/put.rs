@@ -19,7 +19,7 @@ pub struct Args {
     sources: Vec<OsString>,
     /// The target: an existing directory, or the new name of a single source
     #[arg(value_name = "REMOTE")]
-    target: OsString,
+    pub target: OsString,
     /// Include directories and their contents
     #[arg(short, long)]
     recursive: bool,

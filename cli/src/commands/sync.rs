@@ -5,14 +5,14 @@
 
 use crate::context::Context;
 use crate::each::Each;
-use crate::error::{About, CliError};
+use crate::error::{About, CliError, print_error};
 use crate::{Result, json, mount_table};
 use dfs_client::{InodeNo, mount_ioctl};
 use nix::unistd::{AccessFlags, access};
 use std::fs::File;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
@@ -32,7 +32,8 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let wanted = if is_implied { mount_table::dfs_mounts()? } else { args.mountpoints.clone() };
     for dir in &args.mountpoints {
         let full = std::path::absolute(dir).about(dir.display())?;
-        if mount_table::dfs_mount_of(&mount_table::resolve_outside_mounts(&full)).is_none() {
+        let is_below = || full.canonicalize().is_ok_and(|full| mount_table::dfs_mount_of(&full).is_some());
+        if !mount_table::is_dfs_mount(&full) && !is_below() {
             return Err(CliError::failed(dir.display(), "no dfs is mounted there"));
         }
     }
@@ -61,9 +62,19 @@ pub async fn run(context: &Context, args: Args) -> Result {
 }
 
 fn sync_mount(dir: &Path) -> io::Result<()> {
-    let dir = File::open(dir)?;
+    let dir = File::options().read(true).custom_flags(libc::O_DIRECTORY).open(dir)?;
+    if dir.metadata()?.ino() == InodeNo::ROOT.get() {
+        return dir.sync_all();
+    }
+
     // A bind mount does not show the root, and a user may not be allowed to open it.
-    if dir.metadata()?.ino() == InodeNo::ROOT.get() { dir.sync_all() } else { mount_ioctl::sync_mount(&dir) }
+    match mount_ioctl::sync_mount(&dir) {
+        Err(error) if error.raw_os_error() == Some(libc::ENOTTY) => {
+            print_error("warning: an earlier release serves this mount, and flushes it only from its root");
+            dir.sync_all()
+        }
+        synced => synced,
+    }
 }
 
 /// Syncs all at once: one whose cluster is gone may take as long as it is, and keeps no other one from being

@@ -5,6 +5,7 @@ use dfs_env::mountinfo;
 use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct View {
@@ -29,22 +30,24 @@ impl MountTable {
             return None;
         }
 
-        let is_sandboxed = self.foreign_namespace(thread).is_some();
-        let table = std::fs::read(instance::path(thread, "mountinfo")?).ok()?;
-        view_in(&table, number("mnt_id:")?, self.device()?, is_sandboxed)
+        // In a namespace of its own, a thread can make its paths look as it likes, so every mount on top counts.
+        let (table, dir) = if self.foreign_namespace(thread).is_some() {
+            (instance::path(thread, "mountinfo")?, PathBuf::from("/"))
+        } else {
+            (mountinfo::OWN.into(), std::fs::read_link(format!("/proc/self/fd/{}", pinned.as_raw_fd())).ok()?)
+        };
+        view_in(&std::fs::read(table).ok()?, number("mnt_id:")?, self.device()?, &dir)
     }
 }
 
-/// In a namespace of its own, any mount on top may be there to hide something. On the machine itself, others
-/// are common, such as the overlays of containers.
-fn view_in(table: &[u8], id: u64, device: (u32, u32), is_sandboxed: bool) -> Option<View> {
+fn view_in(table: &[u8], id: u64, device: (u32, u32), dir: &Path) -> Option<View> {
     let own = mountinfo::entries(table).find(|entry| entry.id == id && entry.device == device)?;
     let mut on_top = mountinfo::entries(table).filter(|entry| entry.parent == id && entry.id != id);
 
     Some(View {
         is_read_only: own.is_read_only(),
         is_idmapped: own.mount_options.contains("idmapped"),
-        is_masked: on_top.any(|entry| is_sandboxed || (entry.device == device && entry.is_read_only())),
+        is_masked: on_top.any(|entry| entry.mount_point().starts_with(dir)),
     })
 }
 
@@ -61,11 +64,11 @@ mod tests {
 
     #[test]
     fn a_view_is_that_of_one_mount_of_this_file_system() {
-        let view = |id, is_sandboxed| {
-            view_in(TABLE, id, (0, 52), is_sandboxed).map(|view| (view.is_read_only, view.is_masked))
+        let view = |id, dir| {
+            view_in(TABLE, id, (0, 52), Path::new(dir)).map(|view| (view.is_read_only, view.is_masked))
         };
-        assert_eq!((view(41, false), view(41, true)), (Some((false, false)), Some((false, true))));
-        assert_eq!((view(43, true), view(44, false)), (Some((true, false)), Some((false, true))));
-        assert_eq!((view(20, false), view(99, false)), (None, None));
+        assert_eq!((view(41, "/mnt/home"), view(41, "/mnt")), (Some((false, false)), Some((false, true))));
+        assert_eq!((view(43, "/"), view(44, "/")), (Some((true, false)), Some((false, true))));
+        assert_eq!((view(20, "/"), view(99, "/")), (None, None));
     }
 }

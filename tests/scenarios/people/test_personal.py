@@ -200,6 +200,52 @@ def test_a_bind_mount_gives_only_its_directory_and_a_read_only_one_no_changes(si
     assert sorted(os.listdir(home / "project")) == ["b", "c", "raw"]
 
 
+def test_a_directory_that_another_mount_covers_stays_hidden(site):
+    home = make_home(site, "covered/ann", ANN)
+    hidden = site.top / "covered/hidden"
+    hidden.mkdir()
+    (hidden / "file").write_text("text")
+
+    run("mount", "-t", "tmpfs", "none", hidden)
+    try:
+        ann = Person(site, ANN)
+        ann.refused("other mounts cover", "cat", "/covered/hidden/file", cwd=site.top)
+        assert ann.dfs("pwd", cwd=home).stdout == "/\n"
+    finally:
+        run("umount", hidden)
+
+
+def test_only_a_path_of_the_cluster_chooses_the_mount(site):
+    here = make_home(site, "here", ANN)
+    make_home(site, "there", ANN)
+    there = site.mount("there", options=f"subdir=/there,credential={site.home}/machine.credential")
+    ann = Person(site, ANN)
+    ann.shell(f"echo text >{there}/source")
+
+    ann.dfs("put", there / "source", "copy", cwd=here)
+    ann.dfs("get", here / "copy", there / "back")
+    assert (os.listdir(here), (there / "back").read_text()) == (["copy"], "text\n")
+    site.stop("there")
+
+
+def test_settings_of_another_cluster_are_not_replaced_by_a_mount(site):
+    (site.home / "other/dfs").mkdir(parents=True)
+    ann = Person(site, ANN)
+    ann.environment["XDG_CONFIG_HOME"] = str(site.home / "other")
+
+    for credential in (site.home / "machine.credential", "/missing"):
+        (site.home / "other/dfs/config.toml").write_text(f'masters = ["127.0.0.1:1"]\ncredential = "{credential}"\n')
+        ann.refused(str(credential), "ls", "/", status=2, cwd=site.top)
+
+
+def test_a_walk_over_closed_directories_raises_no_alert(site):
+    for number in range(60):
+        (site.top / f"many/{number}").mkdir(0o700, parents=True)
+
+    assert Person(site, BEN).dfs("tree", site.top / "many", check=False).stderr.count("Permission denied") == 60
+    assert "/many/" not in site.dfs("audit", "--uid", BEN, "--since", "1h").stdout
+
+
 def test_root_without_its_capabilities_gets_nothing(site):
     command = ["setpriv", "--bounding-set=-all", site.public / "dfs", "ls", site.top]
     refused(1, "root without all of its capabilities", *command, env={"PATH": os.environ["PATH"], "XDG_CONFIG_HOME": "/nowhere"})

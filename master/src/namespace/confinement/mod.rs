@@ -16,6 +16,7 @@ use super::state::Namespace;
 use crate::leader::store_failed;
 use crate::state;
 use crate::state::access::scope::{self, Location};
+use crate::state::access::view_scope;
 use dfs_proto::posix::attr::FLAG_IMMUTABLE;
 use dfs_proto::v1::{self, ClientFrame, ErrorCode, Hello, Scope, hold, mutation, query, request};
 use dfs_proto::{FsError, FsResult, InodeNo, SessionId};
@@ -41,13 +42,15 @@ impl<'c> Confinement<'c> {
 
     fn locate(&self, scope: &Scope, ino: InodeNo) -> FsResult<Location> {
         let kv = self.namespace.kv();
-        let failed = |error: std::io::Error| store_failed("locating an inode", &error);
+        let failed = |error| store_failed("locating an inode", &error);
+        let location = scope::locate_among(&*kv, scope, ino, &mut self.reached.lock()).map_err(failed)?;
 
-        // Its holder has chosen the root, which may have been closed to them when such a snapshot was taken.
-        if self.rule.is_personal && scope::is_in_snapshot_above(&*kv, scope, ino).map_err(failed)? {
+        // A mount's user chooses the root, and must not get past a directory that was closed in a snapshot.
+        let is_personal_view = self.rule.is_personal && !ino.is_live() && location == Location::Inside;
+        if is_personal_view && view_scope::is_from_above(&*kv, scope, ino).map_err(failed)? {
             return Ok(Location::Outside);
         }
-        scope::locate_among(&*kv, scope, ino, &mut self.reached.lock()).map_err(failed)
+        Ok(location)
     }
 
     /// Refuses an inode that no path from the session's root leads to.
@@ -81,11 +84,11 @@ impl<'c> Confinement<'c> {
     /// Checks the inode of a query.
     pub fn check_query(&self, query: &v1::Query) -> FsResult<()> {
         let Some(op) = query.op.as_ref().filter(|_| self.rule.scope.is_some()) else { return Ok(()) };
-        let lists_above =
-            matches!(op, query::Op::Tree(tree) if tree.topic() == v1::tree_query::Topic::SnapshotsAbove);
-        if self.rule.is_personal && lists_above {
-            let text = "the snapshots above a mount need a credential of your own";
-            return Err(FsError::new(ErrorCode::ErrorNotPermitted, text));
+        if self.rule.is_personal
+            && let query::Op::Tree(tree) = op
+            && tree.topic() == v1::tree_query::Topic::SnapshotsAbove
+        {
+            return Err(FsError::new(ErrorCode::ErrorNotPermitted, "this needs a credential of your own"));
         }
 
         match op.clone().inode_mut().map(|ino| InodeNo(*ino)) {

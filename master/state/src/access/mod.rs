@@ -10,7 +10,7 @@ pub mod scope;
 pub mod sharing;
 pub mod trash_viewer;
 pub(super) mod version_scope;
-pub(super) mod view_scope;
+pub mod view_scope;
 
 use super::context::ApplyContext;
 use super::keys::{self, tag};

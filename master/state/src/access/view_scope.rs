@@ -6,7 +6,7 @@ use super::{former_roots, version_scope};
 use crate::history::as_of::AsOf;
 use crate::history::views;
 use crate::keys;
-use crate::kv::Tx;
+use crate::kv::{Kv, Tx};
 use crate::permissions::{self, EXEC, READ};
 use dfs_proto::tree::InodeClass;
 use dfs_proto::v1::{ClusterRow, Cred, Scope, SnapshotRow};
@@ -18,6 +18,14 @@ use std::ops::ControlFlow;
 /// Whether a view is in a scope.
 pub fn contains(tx: &Tx<'_>, scope: &Scope, ino: InodeNo) -> io::Result<bool> {
     Ok(has_owner_inside(tx, scope, ino)? || was_below_root(tx, scope, ino)?)
+}
+
+/// Whether a view is in a scope only because a snapshot above the root contains that.
+///
+/// # Errors
+/// The store's.
+pub fn is_from_above(kv: &dyn Kv, scope: &Scope, view: InodeNo) -> io::Result<bool> {
+    views::read(kv, |kv| Ok(!has_owner_inside(&Tx::new(kv), scope, view)?))
 }
 
 /// Whether the live inode that a view belongs to is in a scope, and the scope's user can get from there to the

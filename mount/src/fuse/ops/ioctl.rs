@@ -139,6 +139,7 @@ impl MountState {
                     is_sync_offered: self.connection.offers(InitFlags::FUSE_HAS_SYNCFS),
                     gets_sync: self.connection.has_capabilities(InitFlags::FUSE_HAS_SYNCFS),
                     root: self.client.root_number(),
+                    has_credential: self.client.has_credential(),
                 };
                 Ok(description.encode_length_delimited_to_vec())
             }

@@ -43,7 +43,11 @@ impl MountState {
 
         let access = match Box::pin(self.give_access(caller, dir, st_ino, request)).await {
             Ok(access) => access,
-            Err(refusal) => AccessReply { problem: Some(refusal.to_string()), ..AccessReply::default() },
+            Err(refusal) => AccessReply {
+                is_masked: matches!(refusal, Refusal::Masked),
+                problem: Some(refusal.to_string()),
+                ..AccessReply::default()
+            },
         };
         answer.send_result(Ok(access), |reply, access| {
             reply.ioctl(0, &access.encode_length_delimited_to_vec());
