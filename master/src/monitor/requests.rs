@@ -288,7 +288,7 @@ impl RequestObserver {
         let ino = InodeNo(request.target.ino);
         let error = match (code, &self.link.rule.scope) {
             // On the mount the kernel denies these without a record, so a walk over closed homes raises no alert.
-            (ErrorCode::ErrorAccess, _) if self.link.rule.is_personal => return Ok(None),
+            (ErrorCode::ErrorAccess, _) if self.link.rule.is_personal() => return Ok(None),
             (ErrorCode::ErrorAccess | ErrorCode::ErrorNotPermitted | ErrorCode::ErrorReadOnly, _) => {
                 code.name()
             }

@@ -157,7 +157,12 @@ async fn attach(
 
     let identity = identify(master, peer)?.unwrap_or_default();
     let mut rule = AccessRule::new(&identity, master.squashes_root_of(&peer.address));
-    rule.is_personal = matches!(peer.subject(false), Ok(Some(Subject { personal: Some(_), .. })));
+    if let Ok(Some(Subject { personal: Some(_), .. })) = peer.subject(false) {
+        let mount = state::access::identity(&*namespace.kv(), identity.id)
+            .map_err(|error| store_failed("reading an identity", &error))?;
+        rule.mount_root = Some(AccessRule::new(&mount.unwrap_or_default(), false).root());
+    }
+
     let session = if hello.session == 0 {
         open(&namespace, &hello).await?
     } else {
@@ -330,7 +335,7 @@ fn held_opens(
         let [reader, writer] = [open.reader, open.writer].map(|cred| cred.map(|cred| rule.cred(Some(cred))));
         let ino = InodeNo(open.ino);
         let (read, write) =
-            state::access_of_holder(&*kv, ino, reader.as_ref(), writer.as_ref(), !rule.is_personal)
+            state::access_of_holder(&*kv, ino, reader.as_ref(), writer.as_ref(), !rule.is_personal())
                 .map_err(|error| store_failed("looking at open files", &error))?;
         Ok((ino, open.count, Access { read, write }))
     });

@@ -215,6 +215,19 @@ def test_a_directory_that_another_mount_covers_stays_hidden(site):
         run("umount", hidden)
 
 
+def test_a_bind_mount_shows_no_version_from_when_its_directory_was_private(site):
+    home = make_home(site, "moved/ben", BEN)
+    ben = Person(site, BEN)
+    ben.dfs("set", "--versions", 3, home)
+    ben.shell(f"cd {home}; mkdir paper; echo draft >paper/text; sync paper/text; echo final >paper/text; sync paper/text")
+    assert "draft" in ben.dfs("versions", "cat", home / "paper/text").stdout
+
+    (home / "paper").rename(site.top / "moved/paper")
+    ann = Person(site, ANN, wrapper=in_sandbox(site, f"mount --bind {site.top}/moved/paper /mnt"))
+    assert ann.dfs("cat", "/mnt/text").stdout == "final\n"
+    assert [version for version in ann.json("versions", "ls", "/mnt/text") if not version["current"]] == []
+
+
 def test_only_a_path_of_the_cluster_chooses_the_mount(site):
     here = make_home(site, "here", ANN)
     make_home(site, "there", ANN)

@@ -45,9 +45,12 @@ impl<'c> Confinement<'c> {
         let failed = |error| store_failed("locating an inode", &error);
         let location = scope::locate_among(&*kv, scope, ino, &mut self.reached.lock()).map_err(failed)?;
 
-        // A mount's user chooses the root, and must not get past a directory that was closed in a snapshot.
-        let is_personal_view = self.rule.is_personal && !ino.is_live() && location == Location::Inside;
-        if is_personal_view && view_scope::is_from_above(&*kv, scope, ino).map_err(failed)? {
+        // A mount's user chooses the root, and must not get past a directory that was once closed that way.
+        if let Some(top) = self.rule.mount_root
+            && !ino.is_live()
+            && location == Location::Inside
+            && view_scope::depends_on_root(&*kv, scope, top, ino).map_err(failed)?
+        {
             return Ok(Location::Outside);
         }
         Ok(location)
@@ -84,7 +87,7 @@ impl<'c> Confinement<'c> {
     /// Checks the inode of a query.
     pub fn check_query(&self, query: &v1::Query) -> FsResult<()> {
         let Some(op) = query.op.as_ref().filter(|_| self.rule.scope.is_some()) else { return Ok(()) };
-        if self.rule.is_personal
+        if self.rule.is_personal()
             && let query::Op::Tree(tree) = op
             && tree.topic() == v1::tree_query::Topic::SnapshotsAbove
         {
@@ -192,7 +195,7 @@ impl<'c> Confinement<'c> {
                 if let hold::Op::Open(open) = op {
                     open.beside &= !rule.restricts_reads;
                     // On the mount, the user cannot read a file that they may only execute.
-                    if rule.is_personal {
+                    if rule.is_personal() {
                         open.read |= std::mem::take(&mut open.exec);
                     }
                 }
@@ -244,7 +247,7 @@ impl<'c> Confinement<'c> {
 
     fn check_personal(&self, op: &mutation::Op) -> FsResult<()> {
         let changes_lock = matches!(op, mutation::Op::SetXattr(v1::SetXattr { lock: Some(_), .. }));
-        if self.rule.is_personal && (changes_lock || op.mirror_op().is_some()) {
+        if self.rule.is_personal() && (changes_lock || op.mirror_op().is_some()) {
             let text = "mirrors and Object Lock need a credential of your own";
             return Err(FsError::new(ErrorCode::ErrorNotPermitted, text));
         }

@@ -2,7 +2,8 @@
 //! inode 1.
 
 use dfs_proto::InodeNo;
-use dfs_proto::v1::{Cred, IdentityRow, MasterFrame, Role, Scope};
+use dfs_proto::v1::tree_query::Topic;
+use dfs_proto::v1::{Cred, IdentityRow, MasterFrame, Query, Role, Scope, query};
 
 /// What a session may do. It is fixed when a stream attaches.
 pub struct AccessRule {
@@ -13,8 +14,8 @@ pub struct AccessRule {
     pub read_only: bool,
     /// Its identity cannot open every file, so its tokens must not open whole chunks.
     pub restricts_reads: bool,
-    /// It belongs to a user of a mount, who has none of the mirrors and grants of the identity.
-    pub is_personal: bool,
+    /// With a personal credential: the root of the mount's identity.
+    pub mount_root: Option<InodeNo>,
     pub(super) is_admin: bool,
     squashes_root: bool,
 }
@@ -32,9 +33,22 @@ impl AccessRule {
             scope,
             read_only: identity.read_only,
             restricts_reads,
-            is_personal: false,
+            mount_root: None,
             is_admin: identity.role() == Role::Admin,
             squashes_root,
+        }
+    }
+
+    /// Whether it belongs to a user of a mount, who has none of the mirrors and grants of the identity.
+    pub const fn is_personal(&self) -> bool {
+        self.mount_root.is_some()
+    }
+
+    /// The root that a query runs below. A root that the user has chosen must not make more versions visible.
+    pub fn root_of(&self, query: &Query) -> InodeNo {
+        match (&query.op, self.mount_root) {
+            (Some(query::Op::Tree(tree)), Some(top)) if tree.topic() == Topic::Snapshots => top,
+            _ => self.root(),
         }
     }
 

@@ -493,7 +493,7 @@ fn run_query(link: &SessionLink, cred: &Cred, query: &Query) -> Answer {
         Ok(access) => access.read,
         Err(error) => return failed(error),
     };
-    match state::query_below(&*link.namespace.kv(), link.rule.root(), cred, query) {
+    match state::query_below(&*link.namespace.kv(), link.rule.root_of(query), cred, query) {
         Ok(mut answer) => {
             if let Some(Body::Layout(layout)) = &answer.body {
                 link.namespace.fragmented.note_layout(layout, || link.namespace.now());

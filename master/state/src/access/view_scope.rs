@@ -20,12 +20,22 @@ pub fn contains(tx: &Tx<'_>, scope: &Scope, ino: InodeNo) -> io::Result<bool> {
     Ok(has_owner_inside(tx, scope, ino)? || was_below_root(tx, scope, ino)?)
 }
 
-/// Whether a view is in a scope only because a snapshot above the root contains that.
+/// Whether a view in a scope is there only because the scope's root is where it is, and not at `top` above it:
+/// it is part of a snapshot above the root, or is a version from when a directory between them was closed.
 ///
 /// # Errors
 /// The store's.
-pub fn is_from_above(kv: &dyn Kv, scope: &Scope, view: InodeNo) -> io::Result<bool> {
-    views::read(kv, |kv| Ok(!has_owner_inside(&Tx::new(kv), scope, view)?))
+pub fn depends_on_root(kv: &dyn Kv, scope: &Scope, top: InodeNo, view: InodeNo) -> io::Result<bool> {
+    views::read(kv, |kv| {
+        let tx = Tx::new(kv);
+        if !has_owner_inside(&tx, scope, view)? {
+            return Ok(true);
+        }
+
+        let Some((row, _)) = views::origin(&tx, view)? else { return Ok(false) };
+        let Some(owner) = tx.find_inode(InodeNo(row.owner))? else { return Ok(true) };
+        Ok(!version_scope::is_visible(&tx, top, scope.user.as_ref(), &owner, &row)?)
+    })
 }
 
 /// Whether the live inode that a view belongs to is in a scope, and the scope's user can get from there to the
