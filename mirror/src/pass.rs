@@ -95,7 +95,6 @@ pub(crate) async fn run(source: &Site, claim: &mut Claim, link: &Link, received:
         failed: missing.files.keys().copied().collect::<BTreeSet<_>>().into(),
     };
 
-    let scheduled_since_ms = claim.row.settings.and_then(|settings| settings.scheduled_since_ms);
     let mut pass = Pass {
         claim,
         fetcher: &fetcher,
@@ -108,7 +107,6 @@ pub(crate) async fn run(source: &Site, claim: &mut Claim, link: &Link, received:
         saved_at: Instant::now(),
     };
     pass.applier.too_deep.set(too_deep);
-    pass.applier.scheduled_since_ms = scheduled_since_ms;
     if base.is_none() && snapshots.contains_key(&scratch) {
         pass.applier.reuse_inodes_of(&scratch).await?;
     }

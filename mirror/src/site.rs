@@ -32,7 +32,6 @@ pub(crate) struct Snapshot {
     pub root: Attr,
     pub created_ms: u64,
     pub is_locked: bool,
-    pub is_scheduled: bool,
 }
 
 /// What a mirror's decisions need to know about a directory.
@@ -158,9 +157,7 @@ impl Site {
         let listed = self.client.query_tree(&ROOT, self.dir, Topic::Snapshots, &[]).await?.snapshots;
         let entry = |found: v1::Snapshot| {
             let is_locked = found.locked_until.is_some_and(|until| until.millis() > self.now_ms());
-            let is_scheduled = found.period() != v1::Period::None;
-            let snapshot =
-                Snapshot { root: found.attr?, created_ms: found.created?.millis(), is_locked, is_scheduled };
+            let snapshot = Snapshot { root: found.attr?, created_ms: found.created?.millis(), is_locked };
             Some((String::from_utf8(found.name.into()).ok()?, snapshot))
         };
         Ok(listed.into_iter().filter_map(entry).collect())
@@ -187,21 +184,6 @@ impl Site {
     pub(crate) async fn delete_snapshot(&self, name: &str) -> FsResult<()> {
         unless(ErrorCode::ErrorNotFound, self.client.change_tree(&ROOT, self.dir, deletion(name)).await)
             .map(drop)
-    }
-
-    /// Deletes all snapshots of the directory, if a schedule has taken each since a time and none is locked.
-    pub(crate) async fn delete_scheduled_snapshots(&self, since_ms: u64) -> FsResult<bool> {
-        let snapshots = self.snapshots().await?;
-        let may_go =
-            |found: &Snapshot| found.is_scheduled && !found.is_locked && found.created_ms >= since_ms;
-        if !snapshots.values().all(may_go) {
-            return Ok(false);
-        }
-
-        for name in snapshots.keys() {
-            self.delete_snapshot(name).await?;
-        }
-        Ok(true)
     }
 
     /// Takes a snapshot of a source, which warns of it after `lag_max_s`.

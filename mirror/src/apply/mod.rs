@@ -150,8 +150,6 @@ pub struct Applier<'a> {
     /// The first level at which the target has refused a directory. A confined identity cannot see how deep
     /// the target lies, so this is learnt from a refusal.
     pub too_deep: Cell<Option<u64>>,
-    /// Carried schedules have taken snapshots in the target since then. Those end with their directory.
-    pub scheduled_since_ms: Option<u64>,
 }
 
 impl<'a> Applier<'a> {
@@ -170,7 +168,6 @@ impl<'a> Applier<'a> {
             staging: OnceCell::new(),
             turns: DirectoryTurns::default(),
             too_deep: Cell::new(None),
-            scheduled_since_ms: None,
         })
     }
 
@@ -323,14 +320,7 @@ impl<'a> Applier<'a> {
             return self.turns.run(dir, client.unlink(&ROOT, dir, name)).await;
         }
 
-        let removed = client.rmdir(&ROOT, dir, name).await;
-        if removed.as_ref().is_err_and(|error| error.code == ErrorCode::ErrorNotEmpty)
-            && let Some((ino, since_ms)) = present.zip(self.scheduled_since_ms)
-            && Site::new(client.clone(), ino).delete_scheduled_snapshots(since_ms).await?
-        {
-            return client.rmdir(&ROOT, dir, name).await;
-        }
-        removed
+        client.rmdir(&ROOT, dir, name).await
     }
 
     /// Gives an inode of the base a new name.

@@ -79,15 +79,8 @@ pub fn first_settings(first: &MirrorRow, target: &Survey) -> Option<MirrorSettin
         return None;
     }
 
-    let earlier = earlier.unwrap_or_default();
-    let promoted_pass = target.row.as_ref().and_then(|row| row.last.as_ref());
-    let applied_after_ms = earlier.unapplied.and(promoted_pass).map(|pass| pass.began_ms);
-    Some(MirrorSettings {
-        stage: Stage::Unsorted.into(),
-        own: earlier.own,
-        scheduled_since_ms: earlier.scheduled_since_ms.or(applied_after_ms),
-        ..MirrorSettings::default()
-    })
+    let own = earlier.unwrap_or_default().own;
+    Some(MirrorSettings { stage: Stage::Unsorted.into(), own, ..MirrorSettings::default() })
 }
 
 /// A pass of the opposite mirror as a base, if both of its snapshots still exist.

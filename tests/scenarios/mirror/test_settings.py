@@ -2,6 +2,8 @@
 
 import os
 
+import pytest
+
 from harness.basics import wait_for
 
 from .pair import MIB, noise
@@ -95,13 +97,18 @@ def test_settings_come_back_in_a_failback_and_each_site_keeps_its_own(pair):
     assert quotas(pair.source, pair.path) == {("", None, None): 100 * MIB, ("/raised", None, None): 5 * MIB}
     assert daily(pair.source, short_lived) == 2
 
-    # Neither the second site's earlier quota nor its scheduled snapshot stops the next passes.
+    # The second site's earlier quota stops no pass. Its snapshot does, because it may have the only copy of a file.
     wait_for("a scheduled snapshot", lambda: pair.source.json("snapshot", "ls", short_lived))
     pair.source.dfs("snapshot", "schedule", short_lived, "--off")
     pair.source.dfs("snapshot", "rm", short_lived, pair.source.json("snapshot", "ls", short_lived)[0]["name"])
     (pair.original / "short-lived").rmdir()
     set_quota(pair.source, raised, 20)
     (pair.original / "raised/more").write_bytes(noise(4 * MIB))
+    with pytest.raises(AssertionError, match="snapshots"):
+        pair.mirror()
+
+    [kept] = pair.target.json("snapshot", "ls", short_lived)
+    pair.target.dfs("snapshot", "rm", short_lived, kept["name"])
     pair.mirror()
     assert quotas(pair.target, pair.path) == {("", None, None): 80 * MIB}
 
