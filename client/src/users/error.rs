@@ -23,6 +23,8 @@ pub enum UserError {
     ConfinedMember,
     #[error(transparent)]
     Account(#[from] AccountError),
+    #[error("{name} is the group {local} on this machine, but its team has the group {team}: give a number")]
+    TwoGroups { name: String, local: u32, team: u32 },
     #[error("the identity {0} exists, and is not that of this user: choose another name")]
     OtherIdentity(String),
     #[error("the uid {uid} belongs to {holder}: choose another, or force it if that is the same person")]

@@ -169,12 +169,16 @@ impl Users {
     /// It is none of those.
     pub async fn gid(&self, group: &str) -> Result<u32, UserError> {
         let text = group.to_owned();
-        match blocking(move || accounts::gid(&text)).await {
-            Err(unknown @ AccountError::UnknownGroup(_)) if check_user_name(group).is_ok() => {
-                let dir = directories::find(&self.fs, &self.layout.team(group)).await?;
-                dir.and_then(|dir| directories::team_of(dir.attr())).ok_or(unknown.into())
+        let local = blocking(move || accounts::gid(&text)).await;
+        let is_name = check_user_name(group).is_ok() && group.parse::<u32>().is_err();
+        let dir = if is_name { directories::find(&self.fs, &self.layout.team(group)).await? } else { None };
+
+        match (local, dir.and_then(|dir| directories::team_of(dir.attr()))) {
+            (Ok(local), Some(team)) if local != team => {
+                Err(UserError::TwoGroups { name: group.to_owned(), local, team })
             }
-            gid => Ok(gid?),
+            (Err(AccountError::UnknownGroup(_)), Some(team)) => Ok(team),
+            (local, _) => Ok(local?),
         }
     }
 
@@ -225,7 +229,7 @@ impl Users {
         // Nothing may fail after the credential is issued, because there is no other copy.
         let user = self.describe(&new.name, &[], &BTreeMap::new()).await?.ok_or(ErrorCode::ErrorStale)?;
         let teams = self.teams().await?;
-        let root = if new.confine { home.attr().ino } else { 0 };
+        let root = if plan.confine { home.attr().ino } else { 0 };
         let credential = self.make_identity(&new.name, &plan, root, key).await?;
 
         let user = User {

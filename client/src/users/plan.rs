@@ -31,6 +31,8 @@ pub struct Plan {
     pub teams: Vec<(Place, u32)>,
     /// The active one.
     pub identity: Option<IdentityRow>,
+    /// The identity gets the home as its root.
+    pub confine: bool,
     pub warning: Option<String>,
 }
 
@@ -58,7 +60,12 @@ impl<'u> Survey<'u> {
     pub async fn plan(&mut self, new: &NewUser) -> Result<Plan, UserError> {
         let identity = self.users.active(&self.identities, &new.name).cloned();
         let current = identity.as_ref().and_then(|identity| identity.user.clone());
-        let is_confined = new.confine || identity.as_ref().is_some_and(|identity| identity.root != 0);
+
+        // A replaced credential must not reach further than the lost one.
+        let earlier = self.identities.iter().filter(|row| row.name == new.name && row.user.is_some());
+        let was_confined = earlier.max_by_key(|row| row.created_ms).is_some_and(|row| row.root != 0);
+        let confine = new.confine || (identity.is_none() && was_confined);
+        let is_confined = confine || identity.as_ref().is_some_and(|identity| identity.root != 0);
         if is_confined && !new.teams.is_empty() {
             return Err(UserError::ConfinedMember);
         }
@@ -98,14 +105,14 @@ impl<'u> Survey<'u> {
         let warning =
             if is_settled { None } else { self.check_uid(&new.name, uid, account.is_some()).await? };
 
-        // 3. The groups. A repeat only adds some.
-        let mut groups: Vec<_> = current.iter().chain(&account).flat_map(Cred::all_groups).collect();
+        // 3. The groups. A repeat adds only those that it names, and so none that an admin has removed.
+        let mut groups: Vec<_> = current.or(account).iter().flat_map(Cred::all_groups).collect();
         groups.extend(marked.filter(|_| groups.is_empty()).map(|home| home.gid));
         for group in &new.groups {
             groups.push(self.users.gid(group).await?);
         }
         if groups.is_empty() {
-            groups.push(self.private_group(uid, &home).await?);
+            groups.push(self.private_group(&new.name, uid, &home).await?);
         }
         self.chosen.extend(&groups);
 
@@ -116,7 +123,7 @@ impl<'u> Survey<'u> {
         groups.extend(teams.iter().map(|(_, gid)| gid));
 
         let user = Cred::with_groups(uid, groups).filter(|user| user.groups.len() <= GROUPS_MAX);
-        Ok(Plan { user: user.ok_or(UserError::TooManyGroups)?, home, teams, identity, warning })
+        Ok(Plan { user: user.ok_or(UserError::TooManyGroups)?, home, teams, identity, confine, warning })
     }
 
     /// Why a directory cannot be given away. `own`: an identity that does not count.
@@ -163,10 +170,14 @@ impl<'u> Survey<'u> {
     }
 
     /// The group with the user's number, unless others have that.
-    async fn private_group(&mut self, uid: u32, home: &Place) -> Result<u32, UserError> {
+    async fn private_group(&mut self, name: &str, uid: u32, home: &Place) -> Result<u32, UserError> {
         let has_it = home.is_assigned && home.dir.as_ref().is_some_and(|dir| dir.attr().gid == uid);
         if has_it {
             return Ok(uid);
+        }
+
+        if blocking(move || accounts::group_name(uid)).await.is_some_and(|group| group != name) {
+            return self.new_id().await;
         }
 
         let mut users = self.identities.iter().filter_map(|row| row.user.as_ref());

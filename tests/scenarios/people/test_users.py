@@ -171,3 +171,28 @@ def test_without_authentication_a_user_has_a_home_and_a_quota(sandbox):
     cluster.dfs("user", "rm", "ann")
     assert listed(cluster) == {}
     assert not list(Path().glob("*.credential*"))
+
+
+def test_a_repeat_restores_no_removed_group_and_lifts_no_confinement(cluster):
+    Path("passwd").write_text(PASSWD + "olga:x:3005:3000::/:\n")
+    Path("group").write_text(GROUP + "vault:x:3300:olga\n")
+    with_accounts("user", "add", "olga", env=cluster.environment)
+    with_accounts("access", "set", "olga", "--remove-group", "vault", env=cluster.environment)
+    with_accounts("user", "add", "olga", "--quota", "1GiB", env=cluster.environment)
+    assert "3300" not in json.dumps(listed(cluster)["olga"]["groups"])
+
+    cluster.dfs("user", "add", "piet", "--confine")
+    cluster.dfs("access", "revoke", "piet")
+    cluster.dfs("user", "add", "piet", "--out", "piet-new.credential")
+    assert cluster.dfs(*credential("piet-new"), "ls", "/").stdout == ""
+
+
+def test_a_group_of_this_machine_is_not_taken_for_another(cluster):
+    with_accounts("user", "add", "quin", "--uid", 3200, env=cluster.environment)
+    assert listed(cluster)["quin"]["gid"] != 3200
+
+    cluster.dfs("user", "add", "rosa", "--team", "masers")
+    Path("group").write_text(GROUP + "masers:x:3400:\n")
+    done = with_accounts("access", "set", "rosa", "--remove-group", "masers", env=cluster.environment, check=False)
+    assert done.returncode != 0
+    assert "give a number" in done.stderr

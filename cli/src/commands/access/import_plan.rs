@@ -140,6 +140,8 @@ impl Action {
 pub enum Conflict {
     #[error("it was revoked or has expired here; --force creates it again")]
     Ended,
+    #[error("the file revokes it, but it was created here after that; --force revokes it")]
+    Newer,
     #[error("the file gives it another directory or a further group; --force changes it")]
     Wider,
     #[error("it has another {0} here; revoke it, and import with --force")]
@@ -164,9 +166,13 @@ pub fn decide(
     let uid = |row: &IdentityRow| row.user.as_ref().map(|user| user.uid);
     let is_same_holder = current.role == wanted.role && uid(current) == uid(wanted);
     if !wanted.is_active(now_ms) {
-        // An old file must not end an identity that was made after that revocation.
-        let follows = is_same_holder && current.created_ms <= wanted.revoked_ms;
-        return Ok(if follows { Action::Revoke } else { Action::None });
+        if !is_same_holder || wanted.revoked_ms == 0 {
+            return Ok(Action::None);
+        }
+
+        // It may be a new identity of that person, or the old one from an earlier file.
+        let is_older = current.created_ms <= wanted.revoked_ms;
+        return if is_older || force { Ok(Action::Revoke) } else { Err(Conflict::Newer) };
     }
 
     if !is_same_holder {
@@ -267,7 +273,11 @@ mod tests {
 
         assert_eq!(action(&[ann()]), Action::Revoke);
         assert_eq!(action(&[]), Action::None);
-        assert_eq!(action(&[IdentityRow { created_ms: 6, ..ann() }]), Action::None);
+        let newer = [IdentityRow { created_ms: 6, ..ann() }];
+        assert_eq!(
+            (decide(&wanted, &newer, 10, false), action(&newer)),
+            (Err(Conflict::Newer), Action::Revoke)
+        );
         assert_eq!(action(&[IdentityRow { user: Cred::with_groups(9, [2]), ..ann() }]), Action::None);
     }
 }

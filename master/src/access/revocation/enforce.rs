@@ -23,7 +23,7 @@ impl AccessControl {
             .partition(|row| row.is_active(now_ms));
 
         self.namespace.tables().disconnect_outdated(&active);
-        let cutoffs = cutoffs.update(&active, self.master.clock.token_time_ms());
+        let cutoffs = cutoffs.update(&active, now_ms, self.master.clock.token_time_ms());
 
         let authorities = self.authorities().map_err(io::Error::other)?;
         let keys = authorities.token_keys.iter().map(|key| key.expose().to_vec().into()).collect();

@@ -17,12 +17,17 @@ pub struct Cutoffs(BTreeMap<(u64, u64), u64>);
 
 impl Cutoffs {
     /// Call it when the sessions that these rows end get no more tokens.
-    pub fn update(&mut self, identities: &[IdentityRow], token_time_ms: u64) -> Vec<TokenCutoff> {
+    pub fn update(
+        &mut self,
+        identities: &[IdentityRow],
+        now_ms: u64,
+        token_time_ms: u64,
+    ) -> Vec<TokenCutoff> {
         let latest_ms = token_time_ms + TOKEN_TTL_MS;
         let known = std::mem::take(&mut self.0);
 
         for row in identities {
-            let is_recent = row.changed_ms != 0 && token_time_ms < row.changed_ms + RELEVANT_MS;
+            let is_recent = row.changed_ms != 0 && now_ms < row.changed_ms + RELEVANT_MS;
             if is_recent && row.first_session != 0 {
                 let key = (row.id, row.first_session);
                 // If the time has stepped back, new tokens must still work.
@@ -38,11 +43,17 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_pending_step_of_the_time_does_not_end_a_cutoff() {
+        let rows = [IdentityRow { first_session: 7, changed_ms: 100, ..IdentityRow::default() }];
+        assert_eq!(Cutoffs::default().update(&rows, 110, 10 * RELEVANT_MS).len(), 1);
+    }
+
+    #[test]
     fn only_a_further_loss_moves_a_cutoff_forward() {
         let mut cutoffs = Cutoffs::default();
         let mut issued_before = |first_session, now_ms| {
             let rows = [IdentityRow { first_session, changed_ms: 100, ..IdentityRow::default() }];
-            cutoffs.update(&rows, now_ms).pop().map(|cutoff| cutoff.expiry_ms - TOKEN_TTL_MS)
+            cutoffs.update(&rows, now_ms, now_ms).pop().map(|cutoff| cutoff.expiry_ms - TOKEN_TTL_MS)
         };
 
         assert_eq!(issued_before(0, 100), None);
