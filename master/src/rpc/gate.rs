@@ -6,13 +6,17 @@ use crate::access::identity_rules::IdentityError;
 use crate::access::revocation::former_clients;
 use crate::access::{authentication_is_off, personal};
 use crate::leader::context::{MasterContext, RAFT_WAIT};
-use crate::leader::redirect_to_leader;
 use crate::leader::refusals::{REVOKED, REVOKED_CLIENT, UNAUTHENTICATED, WRONG_ROLE, actor_of};
 use crate::leader::supervisor::Supervisor;
+use crate::leader::{redirect_to_leader, store_failed};
+use crate::namespace::confinement::AccessRule;
+use crate::state;
 use crate::subsystems::Subsystems;
 use dfs_env::LogRateLimit;
+use dfs_proto::FsResult;
 use dfs_proto::v1::{Actor, AuditRecord, IdentityRow, Role};
 use dfs_transport::rpc::IdentifiedPeer;
+use dfs_transport::tls::Subject;
 use futures::future::BoxFuture;
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -91,6 +95,17 @@ pub fn identity(master: &MasterContext, peer: &IdentifiedPeer) -> Result<Option<
     peer.subject(master.requires_authentication())?
         .map(|subject| recognise(master, subject, true))
         .transpose()
+}
+
+/// The access rule of a peer with this [`identity`].
+pub fn rule(master: &MasterContext, peer: &IdentifiedPeer, identity: &IdentityRow) -> FsResult<AccessRule> {
+    let mut rule = AccessRule::new(identity, master.squashes_root_of(&peer.address));
+    if let Ok(Some(Subject { personal: Some(_), .. })) = peer.subject(false) {
+        let mount = state::access::identity(&*master.node.kv(), identity.id)
+            .map_err(|error| store_failed("reading an identity", &error))?;
+        rule.mount_root = Some(AccessRule::new(&mount.unwrap_or_default(), false).root());
+    }
+    Ok(rule)
 }
 
 /// [`identity`] for the call that is being handled.

@@ -2,7 +2,7 @@
 //! the requests that follow.
 
 use super::session_stream::Connection;
-use super::{HELLO_WAIT, identify};
+use super::{HELLO_WAIT, gate, identify};
 use crate::chunks::nodes::millis;
 use crate::leader::context::MasterContext;
 use crate::leader::supervisor::Supervisor;
@@ -22,7 +22,6 @@ use dfs_env::LogRateLimit;
 use dfs_proto::v1::{self, ClientFrame, ErrorCode, Hello, MasterFrame, Timestamp, Welcome};
 use dfs_proto::{FeatureLevel, FsError, InodeNo, SessionId, Versions, history};
 use dfs_transport::rpc::IdentifiedPeer;
-use dfs_transport::tls::Subject;
 use futures::Stream;
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
@@ -156,13 +155,7 @@ async fn attach(
     }
 
     let identity = identify(master, peer)?.unwrap_or_default();
-    let mut rule = AccessRule::new(&identity, master.squashes_root_of(&peer.address));
-    if let Ok(Some(Subject { personal: Some(_), .. })) = peer.subject(false) {
-        let mount = state::access::identity(&*namespace.kv(), identity.id)
-            .map_err(|error| store_failed("reading an identity", &error))?;
-        rule.mount_root = Some(AccessRule::new(&mount.unwrap_or_default(), false).root());
-    }
-
+    let rule = gate::rule(master, peer, &identity)?;
     let session = if hello.session == 0 {
         open(&namespace, &hello).await?
     } else {

@@ -227,6 +227,13 @@ def test_a_bind_mount_shows_no_version_from_when_its_directory_was_private(site)
     assert ann.dfs("cat", "/mnt/text").stdout == "final\n"
     assert [version for version in ann.json("versions", "ls", "/mnt/text") if not version["current"]] == []
 
+    earlier = subprocess.Popen([*ann.prefix, ann.program, "watch", "--from", "0", "/mnt"], env=ann.environment, stdout=subprocess.PIPE, text=True)
+    try:
+        assert "missed" in earlier.stdout.readline()
+    finally:
+        earlier.kill()
+        earlier.wait()
+
 
 def test_only_a_path_of_the_cluster_chooses_the_mount(site):
     here = make_home(site, "here", ANN)

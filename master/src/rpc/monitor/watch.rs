@@ -81,8 +81,7 @@ impl Caller {
             }
         })?;
 
-        let rule =
-            AccessRule::new(&identity.unwrap_or_default(), master.squashes_root_of(&self.peer.address));
+        let rule = gate::rule(master, &self.peer, &identity.unwrap_or_default())?;
         let cred = rule.cred(self.claimed.clone());
         Ok((rule, cred))
     }
@@ -190,6 +189,7 @@ impl Watcher {
         let (rule, cred) = self.caller.rule()?;
         let kv = self.caller.term.leader.kv();
         let mut viewer = Viewer::new(&*kv, rule.root(), &cred)?;
+        viewer.top = rule.mount_root;
 
         // In this order, so that the changes before a directory's removal are sent before the stream ends.
         let access = self.feed.check_access(&mut viewer)?;

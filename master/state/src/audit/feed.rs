@@ -29,6 +29,8 @@ pub struct Feed {
     /// As the caller sees it.
     path: Bytes,
     position: WatchPosition,
+    /// The first record that was written after it began.
+    first_live: u64,
 }
 
 /// A name that the caller sees.
@@ -72,7 +74,7 @@ impl Feed {
             None => end,
         };
 
-        let feed = Self { dir, path, position };
+        let feed = Self { dir, path, position, first_live: end.record };
         let page = feed.page(events);
         Ok(Ok((feed, page)))
     }
@@ -112,7 +114,14 @@ impl Feed {
                 }
 
                 self.position = WatchPosition { record: number + 1, check: Some(check_of(&block)) };
-                let Some(event) = self.event_of(viewer, record, &mut work)? else { continue };
+                viewer.is_replay = number < self.first_live;
+                viewer.is_unsure = false;
+                let event = match self.event_of(viewer, record, &mut work)? {
+                    _ if viewer.is_unsure => missed(self.position),
+                    Some(event) => event,
+                    None => continue,
+                };
+
                 events.pop_if(|last| last.kind() == Kind::Missed && event.kind() == Kind::Missed);
                 work.bytes += event.encoded_len();
                 events.push(WatchEvent { position: Some(self.position), time_ms: block.time_ms, ..event });
@@ -199,6 +208,10 @@ impl Feed {
             if !viewer.passes(place, depth, mask)? {
                 return Ok(None);
             }
+        }
+
+        if !viewer.reached_root(place, root_depth)? {
+            return Ok(None);
         }
 
         let path = rest.collect::<Vec<_>>().join(&b'/').into();

@@ -21,6 +21,12 @@ pub struct Viewer<'k> {
     /// The directories that were the root before it was restored.
     former_roots: Vec<u64>,
     cred: &'k Cred,
+    /// The root of the identity, if the caller has chosen its own below that.
+    pub top: Option<InodeNo>,
+    /// The record at hand is from before the watch began, so the present rights say nothing about it.
+    pub(super) is_replay: bool,
+    /// It has hidden a name for lack of a record of its rights.
+    pub(super) is_unsure: bool,
 }
 
 /// A directory and its name.
@@ -44,6 +50,9 @@ impl<'k> Viewer<'k> {
             root,
             former_roots,
             cred,
+            top: None,
+            is_replay: false,
+            is_unsure: false,
         })
     }
 
@@ -121,9 +130,27 @@ impl<'k> Viewer<'k> {
 
         Ok(match (then, now) {
             (Some(then), Some(now)) => then && now,
-            (Some(only), None) | (None, Some(only)) => only,
-            (None, None) => false,
+            (Some(then), None) => then,
+            (None, Some(now)) if !now || !self.is_replay => now,
+            (None, _) => {
+                self.is_unsure = true;
+                false
+            }
         })
+    }
+
+    /// Whether the caller could get to a root of its own choice when a place was recorded.
+    pub(super) fn reached_root(&mut self, place: &Place, root_depth: usize) -> io::Result<bool> {
+        let Some(top) = self.top.filter(|top| self.is_replay && *top != self.root) else { return Ok(true) };
+
+        let top_depth = place.dirs.iter().position(|dir| *dir == top.get());
+        let mut has_reached = top_depth.is_some();
+        for depth in top_depth.unwrap_or(root_depth)..root_depth {
+            has_reached &= self.passes(place, depth, EXEC)?;
+        }
+
+        self.is_unsure |= !has_reached;
+        Ok(has_reached)
     }
 }
 
