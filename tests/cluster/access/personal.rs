@@ -50,8 +50,11 @@ async fn it_stays_within_the_mounts_root_and_reads_no_program_that_it_may_only_r
     let program = secure.set("/inside/program", 0o711, 0).await;
 
     let mut admin = secure.attach(&secure.admin, hello()).await;
-    let snapshot = v1::tree_change::Op::CreateSnapshot(message!(CreateSnapshot { name: "all".into() }));
-    admin.send(change(1, snapshot)).await.expect("taken");
+    let snapshot = |name: &'static str| {
+        change(1, v1::tree_change::Op::CreateSnapshot(message!(CreateSnapshot { name: name.into() })))
+    };
+    admin.send(snapshot("previous-tenant")).await.expect("taken");
+    sleep(Duration::from_millis(5)).await;
 
     let mount = secure.identity("tenant", message!(IdentityRow { root: inside }), 0).await;
     for root in [outside, program, u64::MAX] {
@@ -65,10 +68,15 @@ async fn it_stays_within_the_mounts_root_and_reads_no_program_that_it_may_only_r
     assert!(session.send(op!(query GetSlices { ino: program, length: 6 })).await.is_err());
     assert_eq!(session.send(op!(query ReadDir { ino: outside })).await, Err(ErrorCode::ErrorStale));
 
+    admin.send(snapshot("all")).await.expect("taken");
     let view = admin.attr(op!(query ResolvePath { path: "/.snapshots/all/inside".into() })).await.ino;
     let mut tenant = secure.attach(&mount, hello()).await;
     assert!(tenant.send(op!(query ReadDir { ino: view })).await.is_ok());
     assert_eq!(session.send(op!(query ReadDir { ino: view })).await, Err(ErrorCode::ErrorStale));
+
+    let earlier =
+        admin.attr(op!(query ResolvePath { path: "/.snapshots/previous-tenant/inside".into() })).await.ino;
+    assert_eq!(tenant.send(op!(query ReadDir { ino: earlier })).await, Err(ErrorCode::ErrorStale));
 
     secure.revoke("tenant").await;
     assert!(refusal(secure.cluster.master.address(), &ann, "Session/Attach").await.is_some());

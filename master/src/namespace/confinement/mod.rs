@@ -45,15 +45,24 @@ impl<'c> Confinement<'c> {
         let failed = |error| store_failed("locating an inode", &error);
         let location = scope::locate_among(&*kv, scope, ino, &mut self.reached.lock()).map_err(failed)?;
 
-        // A mount's user chooses the root, and must not get past a directory that was once closed that way.
-        if let Some(top) = self.rule.mount_root
-            && !ino.is_live()
-            && location == Location::Inside
-            && view_scope::depends_on_root(&*kv, scope, top, ino).map_err(failed)?
-        {
+        if location == Location::Inside && !ino.is_live() && self.withholds(scope, ino).map_err(failed)? {
             return Ok(Location::Outside);
         }
         Ok(location)
+    }
+
+    /// Whether a view in the scope is from a time when it was somebody else's.
+    fn withholds(&self, scope: &Scope, view: InodeNo) -> std::io::Result<bool> {
+        let kv = self.namespace.kv();
+        if self.rule.root() != InodeNo::ROOT
+            && let Some(snapshot) = view_scope::from_above(&*kv, scope, view)?
+        {
+            return Ok(!self.rule.sees_above(snapshot.created_ms, snapshot.owner));
+        }
+
+        // A mount's user chooses the root, and must not get past a directory that was once closed that way.
+        let Some(top) = self.rule.mount_root else { return Ok(false) };
+        Ok(!view_scope::was_reachable(&*kv, top, scope.user.as_ref(), view)?)
     }
 
     /// Refuses an inode that no path from the session's root leads to.
@@ -87,13 +96,6 @@ impl<'c> Confinement<'c> {
     /// Checks the inode of a query.
     pub fn check_query(&self, query: &v1::Query) -> FsResult<()> {
         let Some(op) = query.op.as_ref().filter(|_| self.rule.scope.is_some()) else { return Ok(()) };
-        if self.rule.is_personal()
-            && let query::Op::Tree(tree) = op
-            && tree.topic() == v1::tree_query::Topic::SnapshotsAbove
-        {
-            return Err(FsError::new(ErrorCode::ErrorNotPermitted, "this needs a credential of your own"));
-        }
-
         match op.clone().inode_mut().map(|ino| InodeNo(*ino)) {
             // An open directory that has left the subtree must not lead further.
             Some(dir) if matches!(op, query::Op::Lookup(_) | query::Op::ReadDir(_) | query::Op::Tree(_)) => {

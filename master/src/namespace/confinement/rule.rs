@@ -18,6 +18,8 @@ pub struct AccessRule {
     pub mount_root: Option<InodeNo>,
     pub(super) is_admin: bool,
     squashes_root: bool,
+    /// When the identity got its present rule.
+    since_ms: u64,
 }
 
 impl AccessRule {
@@ -36,12 +38,20 @@ impl AccessRule {
             mount_root: None,
             is_admin: identity.role() == Role::Admin,
             squashes_root,
+            since_ms: identity.created_ms.max(identity.changed_ms),
         }
     }
 
     /// Whether it belongs to a user of a mount, who has none of the mirrors and grants of the identity.
     pub const fn is_personal(&self) -> bool {
         self.mount_root.is_some()
+    }
+
+    /// Whether it may read its root in a snapshot of a directory above, in which `owner` has that root. An
+    /// earlier one may have the files of a previous tenant.
+    pub fn sees_above(&self, created_ms: u64, owner: u32) -> bool {
+        let was_own = owner != 0 && self.user().is_some_and(|user| user.uid == owner);
+        !self.is_personal() && (was_own || created_ms >= self.since_ms)
     }
 
     /// The root that a query runs below. A root that the user has chosen must not make more versions visible.

@@ -528,6 +528,15 @@ fn run_query(link: &SessionLink, cred: &Cred, query: &Query) -> Answer {
             {
                 crate::chunks::convert::complete_report(&link.namespace.chunks, op, link.rule.root(), report);
             }
+
+            if let (Some(query::Op::Tree(op)), Some(Body::Tree(report))) = (&query.op, &mut answer.body)
+                && op.topic() == v1::tree_query::Topic::SnapshotsAbove
+            {
+                report.snapshots.retain(|snapshot| {
+                    let created_ms = snapshot.created.unwrap_or_default().millis();
+                    link.rule.sees_above(created_ms, snapshot.attr.unwrap_or_default().uid)
+                });
+            }
             answer
         }
         Err(error) => failed(store_failed("answering a query", &error)),

@@ -20,21 +20,44 @@ pub fn contains(tx: &Tx<'_>, scope: &Scope, ino: InodeNo) -> io::Result<bool> {
     Ok(has_owner_inside(tx, scope, ino)? || was_below_root(tx, scope, ino)?)
 }
 
-/// Whether a view in a scope is there only because the scope's root is where it is, and not at `top` above it:
-/// it is part of a snapshot above the root, or is a version from when a directory between them was closed.
+/// A snapshot of a directory above a session's root.
+pub struct Above {
+    pub created_ms: u64,
+    /// Who owned that root then.
+    pub owner: u32,
+}
+
+/// The snapshot above a scope's root through which a view is in the scope. None: it needs none.
 ///
 /// # Errors
 /// The store's.
-pub fn depends_on_root(kv: &dyn Kv, scope: &Scope, top: InodeNo, view: InodeNo) -> io::Result<bool> {
+pub fn from_above(kv: &dyn Kv, scope: &Scope, view: InodeNo) -> io::Result<Option<Above>> {
     views::read(kv, |kv| {
         let tx = Tx::new(kv);
-        if !has_owner_inside(&tx, scope, view)? {
-            return Ok(true);
+        let Some((row, _)) = views::origin(&tx, view)? else { return Ok(None) };
+        if has_owner_inside(&tx, scope, view)? {
+            return Ok(None);
         }
 
-        let Some((row, _)) = views::origin(&tx, view)? else { return Ok(false) };
-        let Some(owner) = tx.find_inode(InodeNo(row.owner))? else { return Ok(true) };
-        Ok(!version_scope::is_visible(&tx, top, scope.user.as_ref(), &owner, &row)?)
+        let root = root_in(&tx, InodeNo(scope.root), &row)?.unwrap_or(InodeNo(row.root));
+        let root = tx.find_inode(InodeNo(views::number_in(&row, root.get())))?;
+        Ok(Some(Above {
+            created_ms: row.created.unwrap_or_default().millis(),
+            owner: root.map_or(0, |root| root.attr.uid),
+        }))
+    })
+}
+
+/// Whether a user who is confined to `top` could reach the file or directory when it had a view's content.
+///
+/// # Errors
+/// The store's.
+pub fn was_reachable(kv: &dyn Kv, top: InodeNo, user: Option<&Cred>, view: InodeNo) -> io::Result<bool> {
+    views::read(kv, |kv| {
+        let tx = Tx::new(kv);
+        let Some((row, _)) = views::origin(&tx, view)? else { return Ok(true) };
+        let Some(owner) = tx.find_inode(InodeNo(row.owner))? else { return Ok(false) };
+        version_scope::is_visible(&tx, top, user, &owner, &row)
     })
 }
 
