@@ -41,6 +41,12 @@ impl Slots {
             return Err(NoSlot::ForCaller(self.command, self.caller_max));
         }
 
+        // A machine names its users, so it could otherwise take every slot.
+        let of_identity = taken.iter().filter(|other| other.0 == caller.0).count();
+        if taken.len() >= self.total_max - self.total_max / 4 && of_identity >= self.caller_max {
+            return Err(NoSlot::InAll(self.command, taken.len()));
+        }
+
         taken.push(caller);
         Ok(Slot { caller, taken: Arc::clone(&self.taken) })
     }
@@ -58,6 +64,13 @@ impl Drop for Slot {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn one_identity_leaves_room_for_others() {
+        let slots = Slots::new("x", 8, 2);
+        let taken: Vec<_> = (0..8).filter_map(|uid| slots.take((1, uid)).ok()).collect();
+        assert_eq!((taken.len(), slots.take((2, 0)).is_ok()), (6, true));
+    }
 
     #[test]
     fn one_caller_leaves_room_for_others() {
