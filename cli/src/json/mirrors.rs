@@ -308,6 +308,7 @@ impl From<&TreeSetting> for CarriedSetting {
                     Some(Account::All) => Self { kind: "quota", ..quota },
                     Some(Account::User(uid)) => Self { kind: "user_quota", uid: Some(uid), ..quota },
                     Some(Account::Group(gid)) => Self { kind: "group_quota", gid: Some(gid), ..quota },
+                    Some(Account::EachUser) => Self { kind: "default_user_quota", ..quota },
                     _ => quota,
                 }
             }

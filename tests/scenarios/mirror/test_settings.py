@@ -113,6 +113,16 @@ def test_settings_come_back_in_a_failback_and_each_site_keeps_its_own(pair):
     assert quotas(pair.target, pair.path) == {("", None, None): 80 * MIB}
 
 
+def test_the_default_quota_for_each_user_is_carried(pair):
+    set_quota(pair.source, pair.path, 3, "--each-user")
+    pair.mirror()
+    [carried] = pair.target.json("mirror", "status", pair.path)["settings"]
+    assert carried["kind"] == "default_user_quota"
+
+    pair.promote()
+    assert quotas(pair.target, pair.path) == quotas(pair.source, pair.path) == {("", None, None): 3 * MIB}
+
+
 def test_a_failback_that_is_given_up_restores_the_settings(pair):
     set_quota(pair.source, pair.path, 30)
     pair.mirror()
