@@ -101,12 +101,12 @@ async fn only_a_root_that_an_admin_chose_opens_the_snapshots_above_it() {
     let secure = Secure::start().await;
     secure.dir("/closed", 0o700).await;
     let docs = secure.dir("/closed/docs", 0o755).await;
+    let tenant = secure.identity("tenant", message!(IdentityRow { root: docs }), 0).await;
     let mut admin = secure.attach(&secure.admin, hello()).await;
     let snapshot = change(1, Change::CreateSnapshot(message!(CreateSnapshot { name: "s".into() })));
     let earlier_docs = tree(&mut admin, snapshot).await.snapshots[0].attr.expect("attributes").ino - 1 + docs;
     secure.set("/closed", 0o755, 0).await;
 
-    let tenant = secure.identity("tenant", message!(IdentityRow { root: docs }), 0).await;
     let mut session = secure.attach(&tenant, hello()).await;
     let listed = tree(&mut session, report(1, Topic::SnapshotsAbove, "")).await.snapshots;
     assert_eq!(listed[0].attr.expect("attributes").ino, earlier_docs);
@@ -121,6 +121,6 @@ async fn only_a_root_that_an_admin_chose_opens_the_snapshots_above_it() {
 
     let mut session = secure.attach(&with(Credential::new(certificates, key).expect("valid")), hello()).await;
     assert_eq!(session.send(op!(query ReadDir { ino: earlier_docs })).await, Err(ErrorCode::ErrorStale));
-    assert_eq!(session.send(report(1, Topic::SnapshotsAbove, "")).await, Err(ErrorCode::ErrorNotPermitted));
+    assert_eq!(tree(&mut session, report(1, Topic::SnapshotsAbove, "")).await.snapshots, []);
     secure.stop().await;
 }

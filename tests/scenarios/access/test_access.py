@@ -124,10 +124,12 @@ def test_a_confined_identity_cannot_leave_its_directory(cluster):
     cluster.dfs("rm", "/tenant/up")
     assert not (top / "up").is_symlink()
 
-    # In this mount, "." is the root for the tenant, but not for the admin.
-    for command in (["set", "--versions", "0", "."], ["chmod", "755", "."]):
-        cluster.refused(2, "cannot find", *command, cwd=top)
-        cluster.dfs("--credential", cluster.home / "tenant", *command, cwd=top)
+    # In this mount, "." is the tenant's directory for the admin too, and not the cluster's root.
+    cluster.dfs("chmod", "751", ".", cwd=top)
+    assert top.stat().st_mode & 0o777 == 0o751
+    assert cluster.dfs("pwd", cwd=top).stdout == "/tenant\n"
+    cluster.dfs("--credential", cluster.home / "tenant", "chmod", "755", ".", cwd=top)
+    assert top.stat().st_mode & 0o777 == 0o755
 
 
 def test_a_read_only_identity_reads_everything_and_changes_nothing(cluster):

@@ -233,7 +233,8 @@ def test_an_overlap_is_found_across_the_roots_of_identities(sandbox):
 
     cluster.refused(2, "overlaps", "put", *mirror, f"{confined}/", "/home")
     cluster.refused(2, "overlaps", *as_ann, "get", *mirror, "/", cluster.top / "home")
-    cluster.refused(2, "cannot find", "rm", "-rf", "apart", cwd=confined)
+    cluster.dfs("rm", "-rf", "apart", cwd=confined)
+    assert (cluster.top / "apart/file").exists()
 
     cluster.dfs("put", *mirror, f"{confined}/", "/apart")
     cluster.dfs(*as_ann, "get", *mirror, "/", cluster.top / "apart")

@@ -47,6 +47,7 @@ def write(cluster, sandbox):
     for name in TARGETS:
         peer.dfs("mkdir", f"/{name}")
         peer.dfs("put", "-", f"/{name}/file", input="first pass")
+        peer.dfs("quota", "set", f"/{name}", "--bytes", "1TiB")
         cluster.dfs(*mirror(name))
     cluster.dfs("mirror", "promote", "/mirrors/promoted")
 

@@ -23,15 +23,19 @@ ARGUMENTS = {"node maintenance": ["chunkd-1", "--for", "1m"], "node ok-to-stop":
 ARGUMENTS |= {f"get {flag}": ["/file", "copy"] for flag in ("--archive", "--dry-run")}
 ARGUMENTS |= {f"put {flag}": ["file", "/file"] for flag in ("--archive", "--dry-run")}
 ARGUMENTS |= {"access lock": ["locker", "--max-retention", "1d", "--max-bytes", "1GiB"]}
-SINGLE_COMMANDS = {*ARGUMENTS, "backup now", "backup status", "backup verify", "jobs"}
+ARGUMENTS |= {"access import": ["identities.json"], "access set": ["locker", "--path", "/dir"]}
+ARGUMENTS |= {"user add": ["ann", "--quota", "1GiB"], "user rm": ["ann"]}
+SINGLE_COMMANDS = {*ARGUMENTS, "access export", "backup now", "backup status", "backup verify", "jobs", "user ls"}
 # They need two clusters, so mirror/passes checks them.
-MIRROR_COMMANDS = {f"mirror {name}" for name in ("promote", "run", "status", "verify")}
+MIRROR_COMMANDS = {f"mirror {name}" for name in ("promote", "run", "status", "stranded", "verify")}
 # This one needs a mount, so disk_cache/reads checks it.
 CHECKED_ELSEWHERE = {*MIRROR_COMMANDS, "cache warm"}
 # These need several disks, so machines/disk_commands checks them.
 CHECKED_ELSEWHERE |= {f"disk {name}" for name in ("add", "drain", "ls", "remove", "set", "undrain")}
 # machines/limits checks these.
 CHECKED_ELSEWHERE |= {f"limit {name}" for name in ("ls", "rm", "set")}
+# This one does not end, so people/personal checks it.
+CHECKED_ELSEWHERE |= {"watch"}
 # No tour gives these a value. A tree has no targets, and the errors need a long outage of a bucket.
 WITHOUT_VALUE = {"Tree.target", "Tier.error", "Conversion.error"}
 # These belong to commands, flags and states that have scenarios of their own.
@@ -44,6 +48,7 @@ WITHOUT_VALUE |= {"ByteRange.offset", "ByteRange.length"}
 ADDED = {"Top.waits", "Master.release", "Node.release", "Session.release"}
 ADDED |= {"Form.class", "Space.classes", "Usage.class"}
 ADDED |= {f"Stat.{key}" for key in ("class", "strict", "cold_class", "cold_after_s", "count_reads")}
+ADDED |= {"UserRates.user", *(f"Usage.{key}" for key in ("counted_bytes", "counted_files", "each_user", "default_quota"))}
 WITHOUT_VALUE |= {*ADDED, "Top.waits.[]", "Space.classes.[]"}
 WITHOUT_VALUE |= {f"ClassSpace.{key}" for key in ("class", "hosts", "total_bytes", "free_bytes")}
 WITHOUT_VALUE |= {f"ClientWaits.{key}" for key in ("cause", "client", "host", "identity", "session")}
@@ -138,6 +143,8 @@ def test_commands_outside_the_tours_print_what_is_documented(sandbox):
     os.chdir(sandbox.work)
     (sandbox.work / "file").touch()
     cluster.as_admin("put", "file", "/file")
+    cluster.as_admin("mkdir", "/dir")
+    Path("identities.json").write_text(cluster.as_admin("access", "export"))
 
     for command in sorted(SINGLE_COMMANDS):
         _, values = parse(cluster.as_admin("--json", *command.split(), *ARGUMENTS.get(command, [])))

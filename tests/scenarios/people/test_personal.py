@@ -8,6 +8,7 @@ import subprocess
 import pytest
 
 from harness.basics import refused, run, wait_for
+from scenarios.compatibility.json_shapes import Catalog, shape_of
 from scenarios.everyday.secure_cluster import SecureCluster
 
 ANN, BEN, CAT = 1001, 1002, 1003
@@ -334,11 +335,14 @@ def test_top_and_watch_show_each_only_their_own(site):
         for person in people:
             person.events = site.home / f"events-{person.uid}"
             with person.events.open("w") as events:
-                start(person, person.program, "watch", homes[CAT] if person.uid == CAT else site.top / "busy", stdout=events)
+                start(person, person.program, "--json", "watch", homes[CAT] if person.uid == CAT else site.top / "busy", stdout=events)
             start(person, "sh", "-c", f"cd {homes[person.uid]}; while sleep 0.1; do echo >by-{person.uid}; rm by-{person.uid}; done")
 
         for person in people:
             wait_for("a watcher sees its own changes", lambda person=person: person.events.read_text().count(f"by-{person.uid}") > 10)
+            first_event = json.loads(person.events.read_text().splitlines()[0])
+            Catalog(site.json("json-schema")).check("watch", shape_of([first_event]))
+
             top = wait_for("top shows work", lambda person=person: (report := person.json("top", "--once"))["users"] and report)
             assert [user["uid"] for user in top["users"]] == [person.uid]
 

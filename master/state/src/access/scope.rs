@@ -70,22 +70,6 @@ pub fn locate_among(kv: &dyn Kv, scope: &Scope, ino: InodeNo, reached: &mut Reac
     })
 }
 
-/// Whether an inode is in a snapshot of a directory above the scope's root.
-///
-/// # Errors
-/// The store's.
-pub fn is_in_snapshot_above(kv: &dyn Kv, scope: &Scope, ino: InodeNo) -> io::Result<bool> {
-    if ino.is_live() {
-        return Ok(false);
-    }
-
-    views::read(kv, |kv| {
-        let tx = Tx::new(kv);
-        let Some((row, _)) = views::origin(&tx, ino)? else { return Ok(false) };
-        Ok(super::view_scope::directories_above(&tx, InodeNo(scope.root))?.contains(&InodeNo(row.owner)))
-    })
-}
-
 pub(crate) fn contains(tx: &Tx<'_>, scope: &Scope, inode: &Inode) -> io::Result<bool> {
     contains_among(tx, scope, inode, &mut Reached::default())
 }
