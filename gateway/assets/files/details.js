@@ -83,7 +83,7 @@ export async function details(entry) {
   };
 
   const { octal, groups } = modeEditor(known.mode, dir);
-  const id = { required: true, pattern: "[0-9]+", inputmode: "numeric", title: "A number" };
+  const id = { required: true, title: "A number or a name" };
   const content = [
     facts,
     known.changeable && h("div", {}, button("Change policy", changePolicy)),

@@ -236,6 +236,8 @@ def test_a_secret_key_makes_no_set_user_id_program_and_opens_no_device(site, hom
     for path, mode in (("/program", "4755"), ("/program", "2755"), ("/device", "666")):
         assert "through a mount" in refusal(root, "POST", "permissions", path=path, mode=mode)
     ok(root, "POST", "permissions", path="/", mode="2775")
+    ok(root, "POST", "permissions", path="/", uid="root", gid="0")
+    assert "no user 'nemo'" in refusal(root, "POST", "permissions", path="/", uid="nemo")
 
 
 def test_nobody_empties_the_trash_that_an_alert_protects(site, home, user, admin):

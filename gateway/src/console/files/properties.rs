@@ -6,6 +6,7 @@ use crate::console::user::User;
 use crate::files;
 use crate::http::{Failure, Field};
 use dfs_client::InodeNo;
+use dfs_client::users::accounts::{self, AccountError};
 use dfs_client::v1::SetAttr;
 use dfs_proto::posix::credentials::PRIVILEGED;
 use hyper::StatusCode;
@@ -67,14 +68,32 @@ impl Value for Mode {
     }
 }
 
+/// A user or a group, as it was typed.
+struct Account(String);
+
+impl Value for Account {
+    fn parse(text: &str) -> Result<Self, StdError> {
+        Ok(Self(text.to_owned()))
+    }
+}
+
+async fn number_of(
+    account: Option<Account>,
+    find: fn(&str) -> Result<u32, AccountError>,
+) -> Result<Option<u32>, Failure> {
+    let Some(Account(text)) = account else { return Ok(None) };
+    let found = tokio::task::spawn_blocking(move || find(&text)).await.expect("a lookup does not panic");
+    found.map(Some).map_err(|error| Failure::bad_request(error.to_string()))
+}
+
 request! {
     pub struct PermissionsRequest {
         /// A file or a folder. What lies below a folder stays as it is.
         path: Vec<u8>,
-        /// The new owner.
-        uid: Field<u32>,
-        /// The new group.
-        gid: Field<u32>,
+        /// The new owner: a number, or a name on the gateway's machine.
+        uid: Field<Account>,
+        /// The new group, likewise.
+        gid: Field<Account>,
         /// The new mode, in octal.
         mode: Field<Mode>,
     }
@@ -83,10 +102,9 @@ request! {
 pub async fn change(user: User, Form(request): Form<PermissionsRequest>) -> Reply {
     super::check_new_path(&request.path)?;
     let mode = request.mode?.map(|Mode(mode)| mode);
-    let change = SetAttr { uid: request.uid?, gid: request.gid?, mode, ..SetAttr::default() };
-    if [change.uid, change.gid].contains(&Some(u32::MAX)) {
-        return Err(Failure::bad_request(format!("{} is not a valid id.", u32::MAX)));
-    }
+    let uid = number_of(request.uid?, accounts::uid).await?;
+    let gid = number_of(request.gid?, accounts::gid).await?;
+    let change = SetAttr { uid, gid, mode, ..SetAttr::default() };
 
     // A secret key that acts as root must not give root's rights on the machines that mount.
     let inode = user.managed_inode(&request.path).await?;
