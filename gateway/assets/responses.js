@@ -9,6 +9,17 @@
  */
 
 /**
+ * @typedef {object} AddedUser
+ * @property {string} access_key
+ * @property {string | null} credential
+ * @property {string} home
+ * @property {string} secret_key
+ * @property {string[]} teams
+ * @property {number} uid
+ * @property {string[]} warnings
+ */
+
+/**
  * @typedef {object} Alert
  * @property {string} address
  * @property {number} id
@@ -257,6 +268,7 @@
  * @property {boolean} revoked
  * @property {string} role
  * @property {string | null} user
+ * @property {string | null} user_names
  * @property {string | null} warning
  */
 
@@ -644,7 +656,9 @@
  * The response to each POST call.
  * @typedef {{
  *   "access-key": Keys,
+ *   "add-user": AddedUser,
  *   "begin-maintenance": MaintenanceBegun,
+ *   "change-identity": null,
  *   "check-delete": Outlook,
  *   "clear-alert": null,
  *   "connect": Connection,
