@@ -35,14 +35,21 @@ impl PeriodicJob for Upkeep {
             if usage::awaits_trash(&*namespace.kv(), &master.tree())? && master.node.has_disk_space() {
                 let default = SetTrash { seconds: Some(master.settings.trash.as_secs()) };
                 change_tree(&self.0, InodeNo::ROOT, tree_change::Op::SetTrash(default)).await?;
-            } else if recount::is_pending(&*namespace.kv(), &cluster)? {
+                continue;
+            }
+
+            // They take turns, because users can cause either without end.
+            let counts = recount::is_pending(&*namespace.kv(), &cluster)?;
+            if counts {
                 let count = v1::CountUsage { link_key: master.env.random() };
                 propose_step(namespace, tree_step::Op::CountUsage(count)).await?;
                 COUNTING.add(1);
-            } else if release::is_pending(&*namespace.kv())? {
+            }
+
+            if release::is_pending(&*namespace.kv())? {
                 propose_step(namespace, tree_step::Op::ReleaseHistory(v1::ReleaseHistory {})).await?;
                 RELEASE.add(1);
-            } else {
+            } else if !counts {
                 return Ok(());
             }
         }

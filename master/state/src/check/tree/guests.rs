@@ -46,7 +46,11 @@ pub fn check(found: &Found, tree: &TreeState, violations: &mut Violations) {
 
 fn compare(found: &Found, holders: &Holders, generation: &Generation, violations: &mut Violations) {
     let mut surpluses = Combiner::<(u64, u64), Guests>::new(&found.workspace, Guests::add);
+    let mut not_counted = Table::<u64>::new(&found.workspace);
     for (_, dir, account, counter) in found.tables.guests.read().group(&generation.number) {
+        if account == guests::NOT_COUNTED.number() {
+            not_counted.push(&dir);
+        }
         surpluses.add((dir, account), counter);
     }
 
@@ -62,8 +66,10 @@ fn compare(found: &Found, holders: &Holders, generation: &Generation, violations
         }
     }
 
+    let mut not_counted = not_counted.read().peekable();
     for ((dir, account), surplus) in surpluses.drain() {
-        let is_too_low = surplus.bytes < 0 || surplus.files < 0;
+        while not_counted.next_if(|other| *other < dir).is_some() {}
+        let is_too_low = (surplus.bytes < 0 || surplus.files < 0) && not_counted.peek() != Some(&dir);
         if is_too_low || (generation.is_exact && surplus != Guests::default()) {
             let text =
                 format!("directory {dir} miscounts the hard links of account {account} by {surplus:?}");

@@ -15,6 +15,11 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::{Add, Neg};
 
+/// The most counters that one command deletes.
+const FORGOTTEN_MAX: usize = if cfg!(test) { 4 } else { 4096 };
+/// It has no files. A row for it says that the directory's guests are not counted in that generation.
+pub const NOT_COUNTED: Account = Account::EachUser;
+
 /// A counter, or a change of one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Guests {
@@ -75,17 +80,26 @@ pub fn state(tree: &TreeState) -> Option<LinkState> {
 /// None: they are not counted yet.
 pub fn in_force(tx: &Tx<'_>, tree: &TreeState, id: (InodeNo, Account)) -> io::Result<Option<Guests>> {
     let Some(LinkState { generation: generation @ 1.., .. }) = state(tree) else { return Ok(None) };
+    if tx.get(&key(generation, id.0, NOT_COUNTED.number()))?.is_some() {
+        return Ok(None);
+    }
     Ok(Some(Guests::of_row(tx.row(&key(generation, id.0, id.1.number()))?.unwrap_or_default())))
 }
 
-/// Deletes the counters of a directory that is removed, or has lost its last quota.
-pub fn forget(tx: &mut Tx<'_>, tree: &TreeState, dir: InodeNo) -> io::Result<()> {
-    let Some(links) = state(tree) else { return Ok(()) };
-    for generation in links.survey.iter().map(|survey| survey.generation).chain([links.generation]) {
-        for key in tx.keys(&(key(generation, dir, 0), key(generation, dir, u64::MAX)), usize::MAX)? {
+/// Deletes the counters of a directory that is removed, or has lost its last quota. If they are too many, a
+/// survey replaces their generation.
+pub fn forget(tx: &mut Tx<'_>, tree: &mut TreeState, dir: InodeNo) -> io::Result<()> {
+    let Some(mut links) = state(tree) else { return Ok(()) };
+    for generation in
+        [links.survey.map(|survey| survey.generation), Some(links.generation)].into_iter().flatten()
+    {
+        let keys = tx.keys(&(key(generation, dir, 0), key(generation, dir, u64::MAX)), FORGOTTEN_MAX)?;
+        links.is_estimate |= keys.len() == FORGOTTEN_MAX;
+        for key in keys {
             tx.delete(key);
         }
     }
+    tree.links = Some(links);
     Ok(())
 }
 

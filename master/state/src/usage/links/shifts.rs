@@ -95,7 +95,11 @@ impl Shifts {
         let mut shifts = Self { links, ..Self::default() };
 
         let Some(shared) = shared_files(s, dir)? else {
-            shifts.estimate(s, dir, &QuotaDirs::from([dir]), Guests::at_most)?;
+            // Its owners may be too many for an estimate of each.
+            for changes in [&mut shifts.in_force, &mut shifts.surveyed] {
+                changes.add((dir, guests::NOT_COUNTED), Guests { bytes: 0, files: 1 });
+            }
+            shifts.is_estimate = true;
             return Ok(shifts);
         };
 
@@ -116,7 +120,8 @@ impl Shifts {
         }
     }
 
-    /// Adds to some directories the most guests that the tree `top` can give them.
+    /// Adds to some directories the most guests that the tree `top` can give them. A move has passed the bound on
+    /// the owners of its tree by now.
     fn estimate(
         &mut self,
         s: &mut ApplyContext<'_>,

@@ -121,6 +121,30 @@ fn a_large_tree_needs_no_room_in_the_quota_that_has_its_other_names() {
 }
 
 #[test]
+fn the_first_and_the_last_quota_of_a_tree_with_many_owners_take_bounded_work() {
+    let w = counted_world();
+    let [outside, inside] = ["outside", "inside"].map(|name| mkdir(&w, ROOT, name));
+    for uid in 1..=20 {
+        let name = uid.to_string();
+        w.link(&root(), sized(&w, uid, outside, &name, 10), inside, &name).unwrap();
+    }
+    let rows = || kv::Tx::new(&w.kv).keys(&keys::table(tag::GUESTS), usize::MAX).unwrap().len();
+
+    limit(&w, inside, Account::All, Some(200)).unwrap();
+    assert_eq!((rows(), used(&w, inside)), (1, 200));
+    w.check();
+    while count(&w) {}
+    assert_eq!((rows(), used(&w, inside)), (41, 200));
+
+    limit(&w, inside, Account::All, None).unwrap();
+    assert_eq!(rows(), 37);
+    w.check();
+    while count(&w) {}
+    assert_eq!(rows(), 0);
+    w.check();
+}
+
+#[test]
 fn an_upgrade_counts_by_size_until_it_can_count_each_file_once() {
     let w = World::over(MemKv::new(), 1_000_000);
     let old = |op| {
