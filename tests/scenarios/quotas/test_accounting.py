@@ -153,7 +153,7 @@ def test_users_and_groups_in_files_from_before_their_quotas(sandbox):
     exceeds(os.chown, top / "roots", 1000, 1000)
     fd = os.open(top / "mine", os.O_WRONLY)
     exceeds(os.pwrite, fd, bytes(500_000), MIB)
-    os.pwrite(fd, bytes(100_001), MIB)
+    os.pwrite(fd, bytes(400_001), MIB)
     exceeds(os.fchown, fd, -1, 0)
     os.fsync(fd)
     exceeds(os.setxattr, fd, "user.b", bytes(60_000))
@@ -164,7 +164,7 @@ def test_users_and_groups_in_files_from_before_their_quotas(sandbox):
     shutil.rmtree(top)
     assert used(cluster) == []
     cluster.dfs("trash", "restore", "/top")
-    assert used(cluster) == [710_001]
+    assert used(cluster) == [1_010_001]
     cluster.dfs("fsck")
 
 
