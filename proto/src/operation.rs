@@ -333,10 +333,8 @@ impl v1::TreeChange {
                     AUDIT
                 } else if matches!(op, Some(Op::TakePlace(_))) {
                     Feature { level: FeatureLevel::V8, name: "restoring the directory of an identity" }
-                } else if matches!(op, Some(Op::SetUncounted(_))) {
+                } else if matches!(op, Some(Op::MarkCopy(_))) {
                     Feature { level: FeatureLevel::V8, name: "counting a copy once" }
-                } else if self.account == crate::quota::Account::EachUser.number() {
-                    Feature { level: FeatureLevel::V8, name: "a default quota for each user" }
                 } else if self.settings_of != 0 {
                     Feature { level: FeatureLevel::V8, name: "restoring settings from a snapshot" }
                 } else if self.settings_from.is_some() {

@@ -1,6 +1,6 @@
 //! Accounts: whose files a quota limits, or a usage counter counts.
 
-use crate::v1;
+use crate::{FeatureLevel, v1};
 use std::fmt;
 
 /// The names of the features in error messages.
@@ -40,6 +40,13 @@ impl Account {
             (3, 0) => Some(Self::EachUser),
             _ => None,
         }
+    }
+
+    /// The same for a log entry. Masters of the release before level 8 propose any number, and must agree with
+    /// later ones on what it means.
+    #[must_use]
+    pub fn from_number_at(number: u64, level: FeatureLevel) -> Option<Self> {
+        Self::from_number(number).filter(|account| *account != Self::EachUser || level >= FeatureLevel::V8)
     }
 }
 

@@ -7,7 +7,7 @@ use super::{ClientState, own_cred, unexpected};
 use crate::data::{DataError, DataResult};
 use dfs_proto::limits::CREDIT_RANGES_MAX;
 use dfs_proto::v1::{self, Attr, ErrorCode, answer, hold};
-use dfs_proto::{FsResult, InodeNo};
+use dfs_proto::{FeatureLevel, FsResult, InodeNo};
 use parking_lot::Mutex;
 use rangemap::RangeSet;
 use std::ops::Range;
@@ -15,7 +15,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// A recall may be waiting for the pages of a mapping. After this time they are buffered without credit.
-const WRITE_BACK_WAIT: Duration = Duration::from_secs(2);
+/// It outlasts the leader's waits for promised space, so it ends only if the leader does not answer.
+const WRITE_BACK_WAIT: Duration = Duration::from_secs(6);
 /// After links, moves and resizes of this many bytes, or a quarter of the window, one is synchronous.
 const MOVED_BYTES_MAX: u64 = 32 << 20;
 
@@ -96,16 +97,38 @@ impl ClientState {
         }
 
         let Some(committed) = self.cache.last_attr(file.ino) else { return false };
-        if end <= committed.size && is_dense(&committed) {
-            return true;
-        }
 
+        // An overwrite uses the window too: preallocation beyond the end hides holes from the block count.
         // Below level 8, a new hole or a second name adds more to a quota than to the buffer.
         let attr = self.overlaid(committed);
         let counts_once = offset <= attr.size && attr.nlink <= 1;
         let fits =
             |most| most == u64::MAX || (counts_once && self.data.writer.buffered() + length as u64 <= most);
         window.bytes_for(attr.uid, attr.gid).is_some_and(fits)
+    }
+
+    /// The same for the pages of a mapping. They also come without a write lease, and so without any promise.
+    pub(super) fn pages_fit_quota(&self, file: &FileState, offset: u64, length: usize) -> bool {
+        let leases = self.session.leases();
+        if leases.may_write(file.ino) {
+            return self.fits_quota(file, offset, length);
+        }
+
+        let end = offset.saturating_add(length as u64);
+        let is_far =
+            !file.is_near_quota() && file.exempt_from.load(Ordering::Relaxed) == leases.window.generation();
+        // Only a sparse file is worth a request.
+        let seems_dense = |attr: Attr| end <= attr.size && is_dense(&attr);
+        is_far
+            || self.session.level() < FeatureLevel::V8
+            || self.cache.last_attr(file.ino).is_none_or(seems_dense)
+    }
+
+    fn fits(&self, file: &FileState, offset: u64, length: usize, source: Source) -> bool {
+        match source {
+            Source::Call => self.fits_quota(file, offset, length),
+            Source::Mapping => self.pages_fit_quota(file, offset, length),
+        }
     }
 
     /// Returns when a write fits the file's quotas, or fails with `ErrorQuota`.
@@ -134,7 +157,7 @@ impl ClientState {
         length: usize,
     ) -> FsResult<()> {
         let Some(file) = self.files.state(ino) else { return Ok(()) };
-        if self.fits_quota(&file, offset, length) || !self.session.leases().may_write(ino) {
+        if self.pages_fit_quota(&file, offset, length) {
             return Ok(());
         }
 
@@ -154,7 +177,7 @@ impl ClientState {
         source: Source,
     ) -> DataResult<bool> {
         let _turn = file.range_credit.turns[source as usize].lock().await;
-        if self.fits_quota(file, offset, length) {
+        if self.fits(file, offset, length, source) {
             return Ok(true);
         }
 
@@ -186,7 +209,7 @@ impl ClientState {
             ino: file.ino.get(),
             size: write.end,
             ranges: ranges.iter().map(|range| v1::ByteRange { start: range.start, end: range.end }).collect(),
-            never_waits: source == Source::Mapping,
+            is_mapping: source == Source::Mapping,
         };
 
         match self.master.hold(&own_cred(), hold::Op::TakeCredit(take)).await? {

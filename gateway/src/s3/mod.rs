@@ -25,6 +25,7 @@ mod key_walk;
 mod lifecycle;
 mod listing;
 mod lock;
+mod marks;
 mod multipart;
 mod object;
 mod objects;
@@ -34,7 +35,6 @@ mod request;
 mod response;
 mod service;
 mod slot;
-mod uncounted;
 mod versions;
 
 pub use acl::Permissions;

@@ -209,7 +209,7 @@ impl Drop for Barrier {
 }
 
 /// Those of the inodes that are at or below a directory, or that cannot be located.
-async fn below(namespace: &Namespace, top: InodeNo, inos: &[InodeNo]) -> Vec<InodeNo> {
+pub async fn below(namespace: &Namespace, top: InodeNo, inos: &[InodeNo]) -> Vec<InodeNo> {
     let mut below = Vec::new();
     for batch in inos.chunks(BATCH) {
         below.extend(usage::filter_below(&*namespace.kv(), top, batch).unwrap_or_else(|error| {

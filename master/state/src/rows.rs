@@ -250,8 +250,9 @@ pub struct Inode {
     pub is_overwritten: bool,
     pub backdated_edits: u64,
     /// See `usage/links/copies.rs`.
-    pub is_uncounted: bool,
-    pub uncounted_copy: Option<InodeNo>,
+    pub copy_of: Option<InodeNo>,
+    pub twin: Option<InodeNo>,
+    pub bytes_in_parts: u64,
     /// Not stored. A mirror must follow its source also where the copy is immutable or append-only.
     pub ignores_flags: bool,
 }
@@ -275,8 +276,9 @@ impl Inode {
             object_lock: None,
             is_overwritten: false,
             backdated_edits: 0,
-            is_uncounted: false,
-            uncounted_copy: None,
+            copy_of: None,
+            twin: None,
+            bytes_in_parts: 0,
             ignores_flags: false,
         }
     }
@@ -301,8 +303,9 @@ impl Inode {
             object_lock: row.object_lock,
             is_overwritten: row.is_overwritten,
             backdated_edits: row.backdated_edits,
-            is_uncounted: row.is_uncounted,
-            uncounted_copy: (row.uncounted_copy != 0).then_some(InodeNo(row.uncounted_copy)),
+            copy_of: (row.copy_of != 0).then_some(InodeNo(row.copy_of)),
+            twin: (row.twin != 0).then_some(InodeNo(row.twin)),
+            bytes_in_parts: row.bytes_in_parts,
             ignores_flags: false,
         })
     }
@@ -324,8 +327,9 @@ impl Inode {
             object_lock: self.object_lock,
             is_overwritten: self.is_overwritten,
             backdated_edits: self.backdated_edits,
-            is_uncounted: self.is_uncounted,
-            uncounted_copy: self.uncounted_copy.unwrap_or(InodeNo(0)).get(),
+            copy_of: self.copy_of.map_or(0, InodeNo::get),
+            twin: self.twin.map_or(0, InodeNo::get),
+            bytes_in_parts: self.bytes_in_parts,
         }
     }
 

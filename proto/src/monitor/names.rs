@@ -58,7 +58,7 @@ impl tree_change::Op {
             Self::SetSchedule(_) => "set_schedule",
             Self::SetQuota(_) => "set_quota",
             Self::SetTrash(_) => "set_trash",
-            Self::SetUncounted(_) => "set_uncounted",
+            Self::MarkCopy(_) => "mark_copy",
             Self::PurgeTrash(_) => "purge_trash",
             Self::SetVersions(_) => "set_versions",
             Self::KeepVersion(_) => "keep_version",

@@ -1,5 +1,6 @@
 """An object counts once in a quota, and a refusal names the quota."""
 
+import errno
 import os
 
 import pytest
@@ -45,6 +46,48 @@ def test_the_latest_version_counts_once_and_older_ones_count_too(site, ann):
     os.unlink(bucket.dir / "removed")
     counts(site, bucket, 3)
     site.dfs("fsck")
+
+
+@pytest.mark.parametrize("moved", ["dir", "dir/key"])
+def test_a_version_counts_when_its_file_leaves_the_bucket(site, ann, moved):
+    bucket = limited(site, Bucket(ann).versioned())
+    outside = Bucket(ann).dir / "moved"
+    bucket.write("dir/key", DATA)
+    os.rename(bucket.dir / moved, outside)
+
+    counts(site, bucket, 3)
+    fails("QuotaExceeded", bucket.write, key="other", body=DATA)
+    os.unlink(outside / "key" if moved == "dir" else outside)
+    counts(site, bucket, 3)
+
+
+def test_an_edit_of_the_latest_version_fails_at_the_write_unless_both_fit(site, ann):
+    bucket = limited(site, Bucket(ann).versioned())
+    bucket.write("key", DATA)
+    with open(bucket.dir / "key", "r+b", buffering=0) as file:
+        with pytest.raises(OSError) as caught:
+            file.write(b"edits")
+        assert caught.value.errno == errno.EDQUOT
+
+        site.dfs("quota", "set", f"/{bucket.name}", "--bytes", "64MiB")
+        file.write(b"edits")
+    assert bucket.read("key") == b"edits" + DATA[5:]
+    counts(site, bucket, 6)
+
+
+def test_a_refused_completion_leaves_its_parts_counted(site, ann):
+    bucket = limited(site, Bucket(ann))
+    upload = bucket.begin_upload("key")
+    part = bucket.upload_part(Key="key", UploadId=upload["UploadId"], PartNumber=1, Body=DATA)
+    upload["MultipartUpload"]["Parts"][0]["ETag"] = part["ETag"]
+    site.dfs("quota", "set", f"/{bucket.name}", "--bytes", "2MiB")
+
+    for _ in range(2):
+        fails("QuotaExceeded", bucket.complete_multipart_upload, **upload)
+        counts(site, bucket, 3)
+    site.dfs("quota", "set", f"/{bucket.name}", "--bytes", "4MiB")
+    bucket.complete_multipart_upload(**upload)
+    counts(site, bucket, 3)
 
 
 @pytest.mark.parametrize("is_versioned", [False, True])

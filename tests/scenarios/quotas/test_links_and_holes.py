@@ -5,6 +5,8 @@ import os
 import random
 import shutil
 
+import pytest
+
 from harness.basics import MIB, UNPRIVILEGED, run
 from harness.calls import create, write_synced
 
@@ -81,6 +83,41 @@ def test_preallocated_space_can_be_written_in_a_full_quota(sandbox):
     os.close(fd)
 
 
+def test_preallocation_beyond_the_end_hides_no_hole(sandbox):
+    cluster, top = start(sandbox)
+    cluster.dfs("quota", "set", "/top", "--bytes", "64MiB")
+    fd = create(top / "file")
+    os.ftruncate(fd, 36 * MIB)
+    run("fallocate", "--keep-size", "--offset", 36 * MIB, "--length", 36 * MIB, top / "file")
+
+    for offset in range(0, 28 * MIB, MIB):
+        os.pwrite(fd, bytes(MIB), offset)
+    exceeds(os.pwrite, fd, b"x", 28 * MIB)
+    os.fsync(fd)
+    os.close(fd)
+    assert used(cluster) == [64 * MIB]
+
+
+@pytest.mark.parametrize("is_on_one_mount", [False, True])
+def test_a_mapping_takes_no_space_that_is_promised_to_a_write(sandbox, is_on_one_mount):
+    cluster, top = start(sandbox)
+    other = top if is_on_one_mount else cluster.mount("other") / "top"
+    cluster.dfs("quota", "set", "/top", "--bytes", "24MiB")
+    mapped = create(top / "map")
+    os.ftruncate(mapped, 1 << 30)
+
+    with mmap.mmap(mapped, 0) as pages:
+        pages[: 24 * MIB] = b"a" * (24 * MIB)
+        written = create(other / "written", b"acknowledged")
+        exceeds(pages.flush)
+        os.fsync(written)
+    os.close(written)
+    os.close(mapped)
+
+    assert (top / "written").read_bytes() == b"acknowledged"
+    assert used(cluster)[0] > 16 * MIB
+
+
 def test_a_mapping_fills_holes_only_up_to_the_quota(sandbox):
     cluster, top = start(sandbox)
     cluster.dfs("quota", "set", "/top", "--bytes", "1MiB")
@@ -116,10 +153,7 @@ def test_a_default_quota_applies_to_users_without_their_own(sandbox):
     assert refusal in cluster.log("mount")
     cluster.refused(1, refusal, "put", "-", "/top/put", input=401 * "x", **UNPRIVILEGED)
 
-    lines = [
-        (line.get("uid"), line.get("each_user"), line.get("default_quota"), line["counted_bytes"])
-        for line in cluster.json("quota", "ls")
-    ]
+    lines = [(line.get("uid"), line.get("each_user"), line.get("default_quota"), line["counted_bytes"]) for line in cluster.json("quota", "ls")]
     assert lines == [(0, None, None, 5000), (1000, None, True, 600), (None, True, None, 0)]
     assert all(owner in cluster.dfs("quota", "ls").stdout for owner in ("user:root", "(default)", "each user"))
     assert [line.get("uid") for line in cluster.json("quota", "ls", **UNPRIVILEGED)] == [1000, None]

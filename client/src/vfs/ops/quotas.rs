@@ -79,6 +79,12 @@ impl Client {
     }
 
     async fn change_quota(&self, cred: &Cred, change: v1::TreeChange) -> FsResult<()> {
+        if change.account == Account::EachUser.number() && self.feature_level() < dfs_proto::FeatureLevel::V8
+        {
+            let text = "a default quota for each user needs feature level 8: run `dfs cluster upgrade`";
+            return Err(dfs_proto::FsError::new(v1::ErrorCode::ErrorNotSupported, text));
+        }
+
         let request = || async {
             self.inner.change(cred, mutation::Op::Tree(change.clone()), Touched::default()).await.1
         };

@@ -17,8 +17,7 @@ use crate::s3::objects::{NewObject, Stored, WriteOptions, describe_stored};
 use crate::s3::payload::{self, with_checksum};
 use crate::s3::record::{Content, Record};
 use crate::s3::request::keep_alive::Promise;
-use crate::s3::uncounted::UncountedParts;
-use crate::s3::{Store, key};
+use crate::s3::{Store, key, marks};
 use dfs_client::Inode;
 use dfs_proto::posix::attr::FLAG_IMMUTABLE;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -156,35 +155,16 @@ impl Store<'_> {
         let sizes: Vec<_> = parts.iter().map(Object::size).collect();
         check_sizes(&sizes)?;
 
-        // Near a quota of the bucket or above it, the object takes the place of its parts there too.
-        let publish = Box::pin(self.publish_parts(bucket, upload, input, request, options, &parts));
-        let needed = sizes.iter().sum::<u64>().saturating_mul(HEADROOM);
-        if upload.dir.check_quotas(needed, 0).await.is_ok() {
-            return publish.await;
-        }
-
-        let inos = parts.iter().map(|part| part.inode.attr().ino).collect();
-        let uncounted = UncountedParts::new(&self.gateway.tenants, inos).await?;
-        let stored = publish.await;
-        if stored.is_ok() {
-            let _tried_again = self.staging(&bucket.dir).remove(&input.upload_id).await;
-        }
-        uncounted.restore().await;
-        stored
-    }
-
-    async fn publish_parts(
-        &self,
-        bucket: &Bucket,
-        upload: &Upload,
-        input: &dto::CompleteMultipartUploadInput,
-        request: &HeaderMap,
-        options: &WriteOptions,
-        parts: &[Object],
-    ) -> Result<Stored> {
-        let sizes: Vec<_> = parts.iter().map(Object::size).collect();
         let mut draft = self.slot(bucket, &input.key)?.create_draft().await?;
-        for part in parts {
+
+        // Near a quota of the bucket or above it, the object takes the place of its parts there too.
+        let needed = sizes.iter().sum::<u64>().saturating_mul(HEADROOM);
+        if upload.dir.check_quotas(needed, 0).await.is_err() {
+            let inos = parts.iter().map(|part| part.inode.attr().ino).collect();
+            marks::mark_parts(&self.gateway.tenants, &draft.file.stat().await?, inos).await?;
+        }
+
+        for part in &parts {
             let file = found(part.inode.read().await)?.ok_or_else(|| s3_error!(InvalidPart))?;
             draft.append_range(&file, 0..part.size()).await?;
             if let Some(source) = part.record.content.as_ref().and_then(|content| content.source.as_ref()) {
@@ -196,10 +176,10 @@ impl Store<'_> {
         }
 
         let etags: Vec<_> = parts.iter().map(Object::etag).collect();
-        let checksum = checksums::of_object(upload, request, parts, &draft).await?;
+        let checksum = checksums::of_object(upload, request, &parts, &draft).await?;
         let content = Content {
             etag: join_etags(&etags),
-            part_checksums: checksums::of_parts(checksum.as_ref(), parts),
+            part_checksums: checksums::of_parts(checksum.as_ref(), &parts),
             checksum,
             parts: encode_runs(&sizes),
             upload: input.upload_id.clone(),

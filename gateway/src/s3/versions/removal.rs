@@ -11,8 +11,8 @@ use crate::placement::Placement;
 use crate::s3::bucket::Versioning;
 use crate::s3::conditions::Preconditions;
 use crate::s3::errors::{Error, Result};
+use crate::s3::marks;
 use crate::s3::slot::{Attempts, Slot};
-use crate::s3::uncounted;
 use dfs_client::Replacing;
 use dfs_client::v1::retention::Mode;
 use dfs_client::v1::{ChangeLock, Retention};
@@ -250,7 +250,7 @@ impl Slot<'_> {
         let dir = self.make_dirs().await?;
         let (draft, record) = self.duplicate(self.create_draft().await?, &twin, label).await?;
         if twin.size() > 0 {
-            uncounted::pair(&self.store.gateway.tenants, &draft.file.stat().await?, twin.inode.attr())
+            marks::mark_twin(&self.store.gateway.tenants, &draft.file.stat().await?, twin.inode.attr())
                 .await?;
         }
         self.carry_grants(&twin, &self.twin_place(history.labels.as_archived(label)), &draft).await?;

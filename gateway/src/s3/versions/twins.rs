@@ -6,10 +6,10 @@ use crate::files::{Draft, found};
 use crate::placement::Placement;
 use crate::s3::acl::{Access, Grants, SEARCH};
 use crate::s3::errors::Result;
+use crate::s3::marks;
 use crate::s3::object::Object;
 use crate::s3::record::{self, Content, Record};
 use crate::s3::slot::{Attempts, Slot};
-use crate::s3::uncounted;
 use dfs_client::v1::ChangeLock;
 use dfs_client::{ErrorCode, FsResult, Inode, Replacing};
 use futures::FutureExt;
@@ -62,7 +62,7 @@ impl Slot<'_> {
     pub async fn make_twin(&self, source: &Object, label: Label, lock: Option<ChangeLock>) -> Result<Twin> {
         let draft = self.create_draft().await?;
         if source.inode.is_file() && source.size() > 0 {
-            uncounted::pair(&self.store.gateway.tenants, source.inode.attr(), &draft.file.stat().await?)
+            marks::mark_twin(&self.store.gateway.tenants, source.inode.attr(), &draft.file.stat().await?)
                 .await?;
         }
 

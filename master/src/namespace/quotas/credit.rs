@@ -1,7 +1,7 @@
 //! Credit: bytes that one file may add to its quotas, reserved for as long as its write lease lasts.
 
 use super::ledger::{Credit, RECALLS, or_none};
-use super::table::BYTES;
+use super::table::{BYTES, QuotaId};
 use super::windows::may_buffer;
 use crate::leader::NotLeading;
 use crate::namespace::link::SessionLink;
@@ -26,6 +26,8 @@ const CREDIT_MAX: u64 = u64::MAX - 1;
 /// its lease again.
 const EXHAUSTED: Duration = Duration::from_secs(3);
 const WRITE_BACK_WAIT: Duration = Duration::from_millis(250);
+/// How long the pages of a mapping wait for promised space, each time. A recall may be waiting for them.
+const PAGES_WAIT: Duration = Duration::from_secs(2);
 
 /// A quota that leaves too little, and the files whose credit is in the way.
 struct Shortage {
@@ -56,7 +58,8 @@ pub fn initial_credit(link: &SessionLink, ino: InodeNo) -> Option<u64> {
     if may_buffer(link, ino) {
         return None;
     }
-    Some(match reserve(link, ino, &[]) {
+    Some(match reserve(link, ino, &[], None) {
+        Ok(Some(grant)) if grant.allocation.shared > 0 => 0,
         Ok(Some(grant)) => grant.size(),
         Ok(None) => CREDIT_MAX,
         Err(_) => 0,
@@ -64,11 +67,19 @@ pub fn initial_credit(link: &SessionLink, ino: InodeNo) -> Option<u64> {
 }
 
 /// Reserves what these writes add to a file's quotas. Without any, the lease is new. None: no quota is near.
-fn reserve(link: &SessionLink, ino: InodeNo, writes: &[ByteRange]) -> Result<Option<Grant>, Shortage> {
+///
+/// `drained`: a quota whose ending reservations cover nothing that other files buffer.
+fn reserve(
+    link: &SessionLink,
+    ino: InodeNo,
+    writes: &[ByteRange],
+    drained: Option<QuotaId>,
+) -> Result<Option<Grant>, Shortage> {
     let kv = link.namespace.kv();
     // Files before usage: a commit in between counts twice, never not at all.
     let allocation = or_none(allocation::of(&*kv, ino, writes));
-    let growth = allocation.growth;
+    let shared = if writes.is_empty() { 0 } else { allocation.shared };
+    let growth_in = |limit: &Limit| allocation.growth.saturating_add(shared.min(limit.shared_bytes()));
 
     let mut ledger = link.namespace.quotas.ledger.lock();
     ledger.prune(&link.namespace);
@@ -79,8 +90,15 @@ fn reserve(link: &SessionLink, ino: InodeNo, writes: &[ByteRange]) -> Result<Opt
     let mut extra = u64::MAX;
     for limit in &limits {
         let Some((free, total)) = limit.free_bytes().zip(limit.quota.bytes) else { continue };
+        let growth = growth_in(limit);
         let is_reclaimable = growth <= free / limit.names;
-        let mut free = free.saturating_sub(ledger.reservations.reserved(limit.id(), BYTES));
+        let reserved = if drained == Some(limit.id()) {
+            ledger.reservations.reserved_by_open_windows(limit.id(), BYTES)
+        } else {
+            ledger.reservations.reserved(limit.id(), BYTES)
+        };
+
+        let mut free = free.saturating_sub(reserved);
         let mut rivals = Vec::new();
         for (other, credit, bytes) in unused.iter().filter(|(.., bytes)| *bytes > 0) {
             if let Some(same) = credit.limits.iter().find(|theirs| theirs.id() == limit.id()) {
@@ -98,14 +116,14 @@ fn reserve(link: &SessionLink, ino: InodeNo, writes: &[ByteRange]) -> Result<Opt
     let is_far = |limit: &Limit| {
         ledger.reservations.get(link.session, limit.id()).is_some_and(|held| held.window(BYTES).is_none())
     };
-    if limits.iter().all(is_far) {
+    if limits.iter().all(|limit| is_far(limit) && allocation.shared == 0) {
         return Ok(None);
     }
 
     // A size cannot be taken back: another write may be using it.
     let has_same_quotas =
         |credit: &&Credit| credit.limits.iter().map(Limit::id).eq(limits.iter().map(Limit::id));
-    let needed = allocation.bytes.saturating_add(growth);
+    let needed = allocation.bytes.saturating_add(limits.iter().map(growth_in).max().unwrap_or(0));
     if allocation.counts_holes
         && !writes.is_empty()
         && let Some(held) = ledger.credits.get(&ino).filter(has_same_quotas)
@@ -113,8 +131,15 @@ fn reserve(link: &SessionLink, ino: InodeNo, writes: &[ByteRange]) -> Result<Opt
         extra = extra.max(held.bytes.saturating_sub(needed));
     }
 
-    ledger.credits.insert(ino, Credit { session: link.session, bytes: needed.saturating_add(extra), limits });
+    if has_write_lease(link, ino) {
+        let credit = Credit { session: link.session, bytes: needed.saturating_add(extra), limits };
+        ledger.credits.insert(ino, credit);
+    }
     Ok(Some(Grant { allocation, extra }))
+}
+
+fn has_write_lease(link: &SessionLink, ino: InodeNo) -> bool {
+    link.namespace.tables().leases.writer(ino) == Some(link.session)
 }
 
 /// Takes back what is promised of a quota. Bounded: a session that returns no leases expires.
@@ -133,10 +158,38 @@ async fn reclaim(namespace: &Arc<Namespace>, shortage: Shortage) -> Result<(), N
     write_barrier::recall(namespace, shortage.rivals).await
 }
 
+/// Keeps a file in `Ledger::paging`.
+struct Paging<'n>(&'n Namespace, InodeNo);
+
+impl Drop for Paging<'_> {
+    fn drop(&mut self) {
+        self.0.quotas.ledger.lock().paging.remove(&self.1);
+    }
+}
+
+/// The same for the pages of a mapping. The reservations cannot end before those pages are written, so this
+/// closes their windows, and waits only until the other files below the quota are written back.
+async fn drain(namespace: &Arc<Namespace>, quota: QuotaId, ino: InodeNo) -> Result<(), NotLeading> {
+    let paging = {
+        let mut ledger = namespace.quotas.ledger.lock();
+        ledger.exhausted.insert(quota, namespace.now() + EXHAUSTED);
+        ledger.release_all(namespace, quota);
+        ledger.paging.insert(ino);
+        ledger.paging.clone()
+    };
+    let _paging = Paging(namespace, ino);
+
+    let mut leased = namespace.tables().leases.write_leased();
+    leased.retain(|other| !paging.contains(other));
+    write_barrier::recall(namespace, write_barrier::below(namespace, quota.0, &leased).await).await
+}
+
 fn granted(take: &v1::TakeCredit, grant: Option<Grant>) -> Body {
     match grant {
         None => Body::Credit(u64::MAX),
-        Some(grant) if grant.allocation.counts_holes || take.ranges.is_empty() => Body::Credit(grant.size()),
+        Some(grant) if grant.allocation.counts_holes || take.ranges.is_empty() => {
+            Body::Credit(grant.size().max(take.size.min(CREDIT_MAX)))
+        }
         Some(Grant { allocation, extra }) => {
             Body::RangeCredit(v1::RangeCredit { size: allocation.covered_to, spare: extra })
         }
@@ -160,12 +213,16 @@ async fn credit_for(link: &SessionLink, take: &v1::TakeCredit) -> Result<FsResul
 
     let mut wait = charges::Wait::default();
     let mut recalls = 0;
+    let mut drained = None;
     loop {
         // Without the lease there is no credit. The client takes the lease and asks again.
-        if link.namespace.tables().leases.writer(ino) != Some(link.session) {
+        let has_lease = has_write_lease(link, ino);
+        if !has_lease && !take.is_mapping {
             return Ok(Ok(Body::Credit(0)));
         }
-        let shortage = match reserve(link, ino, writes) {
+        let shortage = match reserve(link, ino, writes, drained) {
+            // These pages fit. The next ones have to ask again.
+            Ok(Some(_)) if !has_lease => return Ok(Ok(Body::Credit(0))),
             Ok(grant) => return Ok(Ok(granted(take, grant))),
             Err(shortage) => shortage,
         };
@@ -181,14 +238,16 @@ async fn credit_for(link: &SessionLink, take: &v1::TakeCredit) -> Result<FsResul
                 .any(|holder| holder != link.session)
         };
         recalls += 1;
-        if shortage.is_reclaimable && take.never_waits {
-            // The write goes ahead. Those to whom the space was promised learn that as soon as possible.
-            let namespace = Arc::clone(&link.namespace);
-            tokio::spawn(tokio::time::timeout(EXHAUSTED, async move { reclaim(&namespace, shortage).await }));
-            return Ok(Ok(Body::Credit(0)));
-        } else if shortage.is_reclaimable && recalls <= RECALLS {
+        let may_recall = shortage.is_reclaimable && recalls <= RECALLS;
+        if may_recall && take.is_mapping {
+            match tokio::time::timeout(PAGES_WAIT, drain(&link.namespace, quota, ino)).await {
+                Ok(outcome) => outcome?,
+                Err(_) => return Ok(Err(super::refusal(link, &shortage.limit, Unit::Bytes))),
+            }
+            drained = Some(quota);
+        } else if may_recall {
             reclaim(&link.namespace, shortage).await?;
-        } else if recalls == 1 && !take.never_waits && has_other_writers() {
+        } else if recalls == 1 && !take.is_mapping && has_other_writers() {
             // Their removals may be on the way.
             write_barrier::write_back(&link.namespace, WRITE_BACK_WAIT).await;
         } else if !wait.for_closes(&link.namespace, ino).await? {

@@ -9,7 +9,7 @@ use crate::state::usage::Limit;
 use crate::state::{Kv, allocation};
 use dfs_proto::{InodeNo, SessionId};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,6 +40,8 @@ pub struct Ledger {
     pub credits: BTreeMap<InodeNo, Credit>,
     /// Quotas that a write has found used up, and until when they get no reservations.
     pub exhausted: BTreeMap<QuotaId, Duration>,
+    /// The files whose mapped pages wait for space. Their leases cannot return meanwhile.
+    pub paging: BTreeSet<InodeNo>,
 }
 
 /// If the store cannot be read, the state machine alone enforces the quotas.

@@ -163,6 +163,12 @@ impl Reservations {
         self.holders(id).filter_map(|session| self.get(session, id)?.size[unit]).sum()
     }
 
+    /// The same without those that are ending.
+    pub fn reserved_by_open_windows(&self, id: QuotaId, unit: usize) -> u64 {
+        let held = self.holders(id).filter_map(|session| self.get(session, id));
+        held.filter(|held| !held.is_ending).filter_map(|held| held.size[unit]).sum()
+    }
+
     /// Adds a reservation, unless the session has one.
     pub fn add(&mut self, session: SessionId, id: QuotaId, size: Limited) {
         if self.by_quota.insert((id, session)) {

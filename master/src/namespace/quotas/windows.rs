@@ -6,7 +6,7 @@ use super::table::{self, Amount, QuotaId, Writer};
 use crate::namespace::leases::table::Kind;
 use crate::namespace::link::SessionLink;
 use crate::namespace::state::Namespace;
-use crate::state::usage::{self, Limit};
+use crate::state::usage::{self, Limit, QuotasAbove};
 use dfs_proto::InodeNo;
 use dfs_proto::quota::Account;
 use dfs_proto::v1::mutation::Op;
@@ -23,6 +23,12 @@ const FEW_LINKS: u32 = 64;
 /// Whether a session may have a write lease without credit on an inode. Makes the reservations for that.
 pub fn may_buffer(link: &SessionLink, ino: InodeNo) -> bool {
     let above = or_none(usage::quotas_above(&*link.namespace.kv(), ino));
+    // No window covers what the first write to a marked file adds.
+    let needs_credit = above.is_marked && !above.limits.is_empty();
+    !needs_credit && reserve_all(link, &above)
+}
+
+fn reserve_all(link: &SessionLink, above: &QuotasAbove) -> bool {
     if above.limits.is_empty() && above.owner_directories.is_empty() {
         return true;
     }
@@ -90,7 +96,7 @@ fn limit(namespace: &Namespace, id: QuotaId) -> Option<Limit> {
 pub fn cover_lease(link: &SessionLink, ino: InodeNo) {
     let namespace = &link.namespace;
     let has_lease = namespace.tables().leases.held(link.session, ino) == Some(Kind::Write);
-    if !has_lease || may_buffer(link, ino) {
+    if !has_lease || reserve_all(link, &or_none(usage::quotas_above(&*namespace.kv(), ino))) {
         return;
     }
 

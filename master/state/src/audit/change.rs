@@ -39,7 +39,7 @@ impl<'c> Change<'c> {
             Op::AllocChunks(_)
             | Op::Touch(_)
             | Op::ReserveInos(_)
-            | Op::Tree(v1::TreeChange { op: Some(tree_change::Op::SetUncounted(_)), .. })
+            | Op::Tree(v1::TreeChange { op: Some(tree_change::Op::MarkCopy(_)), .. })
             | Op::Tree(v1::TreeChange { op: Some(tree_change::Op::KeepVersion(_)), .. }) => return Ok(None),
             Op::Tree(_) if op.is_mirror_progress() => return Ok(None),
             Op::Rename(rename) if names_one_inode(s, rename)? => return Ok(None),
@@ -251,7 +251,8 @@ fn detail(op: &Op, level: FeatureLevel) -> String {
             | Tree::LockSnapshot(v1::LockSnapshot { name, .. })
             | Tree::DeleteSnapshot(name) => text(name),
             Tree::SetQuota(quota) => {
-                let owner = dfs_proto::quota::Account::from_number(*account).filter(|_| *account != 0);
+                let owner =
+                    dfs_proto::quota::Account::from_number_at(*account, level).filter(|_| *account != 0);
                 vec![
                     owner.map(|owner| owner.to_string()),
                     named("bytes", quota.bytes),
@@ -268,7 +269,7 @@ fn detail(op: &Op, level: FeatureLevel) -> String {
             Tree::PurgeTrash(purge) => vec![named("entries", Some(purge.keys.len()))],
             Tree::SetVersions(count) => vec![named("versions", Some(count))],
             Tree::SetAuditOpens(on) => text(if *on { b"on" } else { b"off" }),
-            Tree::KeepVersion(_) | Tree::TakePlace(_) | Tree::SetUncounted(_) => Vec::new(),
+            Tree::KeepVersion(_) | Tree::TakePlace(_) | Tree::MarkCopy(_) => Vec::new(),
         },
         _ => Vec::new(),
     };

@@ -8,7 +8,7 @@ use crate::usage::links::guests::Guests;
 use crate::usage::{Totals, Weight};
 use dfs_proto::v1::{ClusterRow, ExtentRow, Kind, PreallocationRow, SliceRow};
 
-record!(Totals: bytes, stored_bytes, files, directories, extra_bytes, unnamed_files, named_bytes, unnamed_bytes, further_bytes, further_names, balance);
+record!(Totals: bytes, stored_bytes, files, directories, extra_bytes, unnamed_files, named_bytes, unnamed_bytes, further_bytes, further_names, balance, copy_bytes, original_bytes);
 record!(Guests: bytes, files);
 record!(ExtentRow: length, has_first, first_ino, first_offset, others, dead);
 
@@ -37,6 +37,8 @@ record! {
         pub counted_bytes: Option<u64>,
         /// The data that a quota counts, if that is not its size.
         pub counted_data: Option<u64>,
+        pub copy_bytes: u64,
+        pub original_bytes: u64,
         pub preallocation: Option<Proto<PreallocationRow>>,
         /// The mapped bytes, if they are not its size.
         pub sparse: Option<u64>,
@@ -79,6 +81,8 @@ impl InodeFacts {
             extra_bytes: totals.extra_bytes as u64,
             counted_bytes: unless_equal(totals.bytes as u64, attr.size),
             counted_data: unless_equal((totals.named_bytes - totals.extra_bytes) as u64, attr.size),
+            copy_bytes: totals.copy_bytes as u64,
+            original_bytes: totals.original_bytes as u64,
             preallocation: inode.preallocation.to_row().map(Proto),
             sparse: unless_equal(inode.mapped.get(), attr.size),
             version: attr.version,
@@ -122,6 +126,8 @@ impl InodeFacts {
             directories: self.is_dir().into(),
             extra_bytes: self.extra_bytes.into(),
             named_bytes: i128::from(self.counted_data.unwrap_or(self.size)) + i128::from(self.extra_bytes),
+            copy_bytes: self.copy_bytes.into(),
+            original_bytes: self.original_bytes.into(),
             ..Totals::default()
         };
         Weight { uid: self.uid, gid: self.gid, totals }

@@ -43,7 +43,7 @@ pub fn change(s: &mut ApplyContext<'_>, by: &Caller<'_>, change: &v1::TreeChange
         },
         Some(Op::SetTrash(op)) => policy::set_trash(s, by, &inode, op.seconds)?,
         Some(Op::TakePlace(op)) => identity_roots::take_place(s, by, &inode, *op)?,
-        Some(Op::SetUncounted(op)) => usage::links::copies::set_uncounted(s, by, inode, *op)?,
+        Some(Op::MarkCopy(op)) => usage::links::copies::mark(s, by, inode, *op)?,
         Some(Op::SetAuditOpens(on)) => policy::set_audit_opens(s, by, &inode, *on)?,
         Some(Op::SetVersions(count)) => versions::set(s, by, inode, *count)?,
         Some(Op::KeepVersion(op)) => return versions::closed(s, inode, op.before_restore),

@@ -12,7 +12,7 @@ use crate::keys::{self, NO_PARENT, tag};
 use crate::kv::{Changes, Key};
 use crate::rows::{Inode, OpResult, number, refused};
 use bytes::Bytes;
-use dfs_proto::v1::{self, ErrorCode, LinkState, ParentIndex, TreeState, command, mutation, tree_change};
+use dfs_proto::v1::{self, ErrorCode, LinkState, ParentIndex, TreeState, command, mutation};
 use dfs_proto::{FeatureLevel, InodeNo};
 use std::collections::BTreeMap;
 use std::io;
@@ -178,7 +178,7 @@ pub fn account(s: &mut ApplyContext<'_>, changes: &Changes, command: &v1::Comman
 
     let rule = rule_of(s, command)?;
     let inodes = changed_inodes(s, changes)?;
-    if !inodes.iter().any(|inode| inode.old.as_ref().is_some_and(copies::is_involved)) {
+    if !inodes.iter().any(|inode| inode.old.as_ref().is_some_and(copies::is_marked)) {
         return post(s, changes, command, rule, inodes);
     }
 
@@ -360,9 +360,6 @@ impl Accountant<'_> {
 fn rule_of(s: &mut ApplyContext<'_>, command: &v1::Command) -> io::Result<Rule> {
     let Some(command::Body::Mutation(change)) = &command.body else { return Ok(Rule::Exempt) };
     let inos = match &change.op {
-        Some(mutation::Op::Tree(v1::TreeChange { op: Some(tree_change::Op::SetUncounted(_)), .. })) => {
-            return Ok(Rule::Exempt);
-        }
         _ if !charges::are_kept(s.tree()) => [None, None],
         Some(mutation::Op::CopyRange(copy)) => [Some(copy.from), Some(copy.to)],
         Some(mutation::Op::SetAttr(set)) if set.size.is_none() => [Some(set.ino), None],

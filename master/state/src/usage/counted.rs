@@ -20,6 +20,8 @@ const SHOWN_NAMES_MAX: usize = 16;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Counted {
     named_bytes: i128,
+    /// What it leaves out, because it holds marked copies and their originals.
+    pub shared_bytes: i128,
     /// Open orphans. Below level 8, also xattrs and symlink targets.
     other_bytes: i128,
     /// With directories and open orphans.
@@ -60,13 +62,24 @@ impl Counted {
     pub fn new(ledger: &Ledger, totals: Totals, guests: Option<Guests>) -> Self {
         let names = totals.used_files();
         if !ledger.counts_files_once {
-            return Self { named_bytes: totals.bytes, other_bytes: totals.extra_bytes, files: names, names };
+            return Self {
+                named_bytes: totals.bytes,
+                shared_bytes: 0,
+                other_bytes: totals.extra_bytes,
+                files: names,
+                names,
+            };
         }
 
         let most = Guests::at_most(totals);
         let guests = guests.unwrap_or(most);
+        let shared_bytes = totals.copy_bytes.min(totals.original_bytes);
         Self {
-            named_bytes: totals.named_bytes.wrapping_add(guests.bytes.min(most.bytes)),
+            named_bytes: totals
+                .named_bytes
+                .wrapping_add(guests.bytes.min(most.bytes))
+                .wrapping_sub(shared_bytes),
+            shared_bytes,
             other_bytes: totals.unnamed_bytes,
             files: names - totals.further_names + guests.files.min(most.files),
             names,

@@ -2,6 +2,7 @@
 
 use super::counted::{Counted, Excess, Unit};
 use super::ledger::Ledger;
+use super::links::copies;
 use super::totals::{Totals, Weight, saturate};
 use super::{Directories, charges, key, owner_quotas, policies, policy};
 use crate::access::parent_index;
@@ -57,6 +58,12 @@ impl Limit {
     #[must_use]
     pub fn free(&self, unit: Unit) -> Option<u64> {
         Some(unit.limit(self.quota)?.saturating_sub(saturate(self.counted.of(unit))))
+    }
+
+    /// The most that it grows by if marked copies come to count.
+    #[must_use]
+    pub fn shared_bytes(&self) -> u64 {
+        saturate(self.counted.shared_bytes)
     }
 
     #[must_use]
@@ -156,7 +163,7 @@ fn read_limits(tx: &Tx<'_>, ino: InodeNo, creator: Option<&Cred>) -> io::Result<
             limits.push(Limit { names, ..Limit::read(tx, &tree, row, (dir, account), quota, totals)? });
         }
     }
-    Ok(QuotasAbove { limits, owner_directories })
+    Ok(QuotasAbove { limits, owner_directories, is_marked: copies::is_marked(&inode) })
 }
 
 /// The [`limits()`] of an inode, and the directories at or above it where some user or group has a quota.
@@ -164,6 +171,8 @@ fn read_limits(tx: &Tx<'_>, ino: InodeNo, creator: Option<&Cred>) -> io::Result<
 pub struct QuotasAbove {
     pub limits: Vec<Limit>,
     pub owner_directories: Vec<InodeNo>,
+    /// It is a marked copy or the original of one, so any write makes the other count.
+    pub is_marked: bool,
 }
 
 /// # Errors

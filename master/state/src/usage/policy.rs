@@ -113,7 +113,7 @@ pub fn set_quota(
     s.tree().uses_quotas |= quota.is_some();
 
     let dir = dir.ino();
-    let account = Account::from_number(change.account).ok_or(ErrorCode::ErrorInvalid)?;
+    let account = Account::from_number_at(change.account, s.level()).ok_or(ErrorCode::ErrorInvalid)?;
     let row = s.directories.get(&s.tx, dir)?;
     let count = row.owner_quotas;
     let had_quota = owner_quotas::get(&s.tx, dir, row, account)?.is_some();

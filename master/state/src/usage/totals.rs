@@ -1,5 +1,6 @@
 //! Usage arithmetic.
 
+use super::links::copies;
 use crate::rows::Inode;
 use dfs_proto::quota::Account;
 use dfs_proto::v1::{CounterRow, DirectoryRow, TreeState, Usage};
@@ -28,6 +29,9 @@ pub struct Totals {
     pub further_names: i128,
     /// A sum of hashes, to which all names of one inode together add zero.
     pub balance: u64,
+    /// See `links/copies.rs`. Both count at an inode's first name.
+    pub copy_bytes: i128,
+    pub original_bytes: i128,
 }
 
 /// A count that is stored in two halves.
@@ -42,9 +46,6 @@ pub fn split(count: i128) -> (u64, u64) {
 
 /// The data that a quota counts. A prepared commit counts as if it filled holes, as far as there are any.
 pub fn counted_data(inode: &Inode) -> u64 {
-    if inode.is_uncounted {
-        return 0;
-    }
     let Some(commit) = &inode.prepared else { return inode.allocated() };
 
     let mut size = inode.attr.size;
@@ -71,7 +72,10 @@ impl Totals {
             .fold(inode.attr.size, u64::max);
         let metadata = inode.xattr_bytes.saturating_add(inode.target.len() as u64);
         let extra_bytes = i128::from(metadata.saturating_sub(FREE_METADATA));
-        let data = if inode.is_file() { counted_data(inode) } else { 0 };
+
+        // A twin is checked when it gets its name. Its original has taken the space until then.
+        let is_draft_of_twin = inode.copy_of.is_some() && inode.attr.nlink == 0;
+        let data = if inode.is_file() && !is_draft_of_twin { counted_data(inode) } else { 0 };
 
         Self {
             bytes: if inode.is_file() { size.into() } else { 0 },
@@ -80,13 +84,24 @@ impl Totals {
             directories: inode.is_dir().into(),
             extra_bytes,
             named_bytes: i128::from(data) + extra_bytes,
+            copy_bytes: copies::copy_bytes(inode).into(),
+            original_bytes: copies::original_bytes(inode).into(),
             ..Self::default()
         }
     }
 
     /// Without the counters of level 8.
     pub const fn at_level_7(self) -> Self {
-        Self { named_bytes: 0, unnamed_bytes: 0, further_bytes: 0, further_names: 0, balance: 0, ..self }
+        Self {
+            named_bytes: 0,
+            unnamed_bytes: 0,
+            further_bytes: 0,
+            further_names: 0,
+            balance: 0,
+            copy_bytes: 0,
+            original_bytes: 0,
+            ..self
+        }
     }
 
     /// All that is below a directory, in the ledger that is in force.
@@ -128,6 +143,8 @@ impl Totals {
             further_bytes: join(counter.further_bytes_high, counter.further_bytes),
             further_names: counter.further_names.into(),
             balance: counter.balance,
+            copy_bytes: join(counter.copy_bytes_high, counter.copy_bytes),
+            original_bytes: join(counter.original_bytes_high, counter.original_bytes),
         }
     }
 
@@ -138,6 +155,8 @@ impl Totals {
         let (named_bytes_high, named_bytes) = split(self.named_bytes);
         let (unnamed_bytes_high, unnamed_bytes) = split(self.unnamed_bytes);
         let (further_bytes_high, further_bytes) = split(self.further_bytes);
+        let (copy_bytes_high, copy_bytes) = split(self.copy_bytes);
+        let (original_bytes_high, original_bytes) = split(self.original_bytes);
 
         let counts = CounterRow {
             account: 0,
@@ -157,6 +176,10 @@ impl Totals {
             further_bytes_high,
             further_names: saturate(self.further_names),
             balance: self.balance,
+            copy_bytes,
+            copy_bytes_high,
+            original_bytes,
+            original_bytes_high,
         };
         (counts != CounterRow::default()).then(|| CounterRow { account: account.number(), ..counts })
     }
@@ -195,6 +218,8 @@ impl Add for Totals {
             further_bytes: self.further_bytes.wrapping_add(other.further_bytes),
             further_names: self.further_names + other.further_names,
             balance: self.balance.wrapping_add(other.balance),
+            copy_bytes: self.copy_bytes.wrapping_add(other.copy_bytes),
+            original_bytes: self.original_bytes.wrapping_add(other.original_bytes),
         }
     }
 }
@@ -215,6 +240,8 @@ impl Neg for Totals {
             further_bytes: self.further_bytes.wrapping_neg(),
             further_names: -self.further_names,
             balance: self.balance.wrapping_neg(),
+            copy_bytes: self.copy_bytes.wrapping_neg(),
+            original_bytes: self.original_bytes.wrapping_neg(),
         }
     }
 }
@@ -252,6 +279,8 @@ impl Weight {
             self.totals.balance = hash;
             self.totals.further_names = 1;
             self.totals.further_bytes = std::mem::take(&mut self.totals.named_bytes);
+            self.totals.copy_bytes = 0;
+            self.totals.original_bytes = 0;
         }
         self
     }
@@ -309,12 +338,12 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn counters_round_trip(sizes in proptest::array::uniform5(1..i128::MAX), counts: [u64; 5]) {
-            let [bytes, extra_bytes, named_bytes, unnamed_bytes, further_bytes] = sizes;
+        fn counters_round_trip(sizes in proptest::array::uniform7(1..i128::MAX), counts: [u64; 5]) {
+            let [bytes, extra_bytes, named_bytes, unnamed_bytes, further_bytes, copy_bytes, original_bytes] = sizes;
             let [stored_bytes, files, directories, unnamed_files, further_names] = counts.map(i128::from);
             let totals = Totals {
                 bytes, stored_bytes, files, directories, extra_bytes, unnamed_files,
-                named_bytes, unnamed_bytes, further_bytes, further_names, balance: 0,
+                named_bytes, unnamed_bytes, further_bytes, further_names, balance: 0, copy_bytes, original_bytes,
             };
             assert_eq!(Totals::of_counter(&totals.to_counter(Account::All).unwrap()), totals);
             assert_eq!((-totals).to_counter(Account::User(1)), None);

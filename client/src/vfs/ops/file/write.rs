@@ -79,7 +79,7 @@ impl Client {
             return Some(Err(error));
         }
         if let Some(file) = self.inner.files.state(ino)
-            && (self.inner.awaits_version(&file) || !self.inner.fits_quota(&file, offset, data.len()))
+            && (self.inner.awaits_version(&file) || !self.inner.pages_fit_quota(&file, offset, data.len()))
         {
             return None;
         }

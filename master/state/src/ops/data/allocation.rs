@@ -3,6 +3,7 @@
 use super::slices;
 use crate::kv::{Kv, Tx, at_one_moment};
 use crate::rows::Inode;
+use crate::usage::links::copies;
 use crate::usage::{self, counted_data};
 use dfs_proto::v1::ByteRange;
 use dfs_proto::{ByteOffset, InodeNo};
@@ -16,6 +17,8 @@ const SLICES_MAX: usize = 8192;
 pub struct Allocation {
     pub bytes: u64,
     pub growth: u64,
+    /// What it shares with marked copies or an original. Any write makes that count too.
+    pub shared: u64,
     /// A write below this offset adds nothing.
     pub covered_to: u64,
     /// Below level 8, a file counts by its size.
@@ -34,14 +37,17 @@ pub fn of(kv: &dyn Kv, ino: InodeNo, writes: &[ByteRange]) -> io::Result<Allocat
 
         if usage::counts_holes(&tx)? {
             let growth = writes.iter().map(|write| write.end.saturating_sub(size)).max().unwrap_or(0);
-            return Ok(Allocation { bytes: size, growth, covered_to: size, counts_holes: true });
+            return Ok(Allocation { bytes: size, growth, shared: 0, covered_to: size, counts_holes: true });
         }
 
         let beyond_end = inode.preallocation.overlap(&(size..u64::MAX));
         let is_dense = inode.allocated().saturating_sub(beyond_end) >= size;
-        let covered_to = if is_dense { size } else { 0 };
-        let growth = holes(&tx, &inode, covered_to, writes)?;
-        Ok(Allocation { bytes: counted_data(&inode), growth, covered_to, counts_holes: false })
+        let dense_to = if is_dense { size } else { 0 };
+        let growth = holes(&tx, &inode, dense_to, writes)?;
+
+        let shared = copies::copy_bytes(&inode).max(copies::original_bytes(&inode));
+        let covered_to = if shared == 0 { dense_to } else { 0 };
+        Ok(Allocation { bytes: counted_data(&inode), growth, shared, covered_to, counts_holes: false })
     })
 }
 

@@ -342,6 +342,35 @@ fn fsck_repairs_each_lost_row() {
     }
 }
 
+#[test]
+fn below_level_8_the_default_quota_is_refused_as_any_unknown_account() {
+    let store_after = |account| {
+        let w = World::over(MemKv::new(), 1_000_000);
+        let system = |op| {
+            let body = Some(command::Body::System(v1::System { op: Some(op) }));
+            w.run_as_of(17, v1::Command { body, ..Default::default() })
+        };
+        let hash_key = bytes::Bytes::from_static(b"0123456789abcdef");
+        let init = v1::Init { hash_key, replicas: 1, chunk_size: CHUNK, level: 7, ..Default::default() };
+        system(system::Op::Init(init));
+        let opened = system(system::Op::OpenSession(v1::OpenSession::default()));
+        let Applied::System(v1::SystemAnswer { body: Some(system_answer::Body::Session(session)) }) = opened
+        else {
+            panic!("{opened:?}")
+        };
+
+        let op = Some(Change::SetQuota(v1::Quota { bytes: Some(1), files: None }));
+        let change = mutation::Op::Tree(v1::TreeChange { ino: ROOT, account, op, ..Default::default() });
+        let command =
+            v1::Command { session, actor: Some(v1::Actor::default()), ..w.command(&root(), change) };
+        assert_eq!(code(body(w.run_as_of(17, command))), ErrorCode::ErrorInvalid);
+
+        let row = |key: &[u8], value: &[u8]| Ok((key.to_vec(), value.to_vec()));
+        kv::Tx::new(&w.kv).collect(&keys::everything(), usize::MAX, row).unwrap()
+    };
+    assert_eq!(store_after(Account::EachUser.number()), store_after(4 << 32));
+}
+
 /// Many of these operations are refused. `dirs` and `inos`: all that were ever created.
 fn act(w: &World, dirs: &mut Vec<u64>, inos: &mut Vec<u64>, op: (u8, usize, usize, u32)) -> FsResult<()> {
     let (kind, a, b, c) = op;
@@ -374,7 +403,7 @@ fn act(w: &World, dirs: &mut Vec<u64>, inos: &mut Vec<u64>, op: (u8, usize, usiz
         25 => write(w, ino, a as u64 * 8, u64::from(c % 100) + 1).map(drop)?,
         26..=31 => w.link(&root(), ino, dir, &format!("link{}", c % 8)).map(drop)?,
         32 => w.unlink(&root(), dir, &format!("link{}", c % 8), false).map(drop)?,
-        33 => copies::set_uncounted(w, &root(), ino, inos[a % inos.len()])?,
+        33 => copies::mark(w, &root(), ino, inos[a % inos.len()], c % 2 == 0)?,
         _ => step(w, Step::CountUsage(v1::CountUsage::default()))?,
     }
     Ok(())
