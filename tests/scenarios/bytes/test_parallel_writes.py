@@ -41,7 +41,9 @@ def files(paths):
 
 
 def write_record(file, number):
-    os.pwrite(file, CONTENT[number * RECORD : (number + 1) * RECORD], number * RECORD)
+    offset, end = number * RECORD, (number + 1) * RECORD
+    while offset < end:
+        offset += os.pwrite(file, CONTENT[offset:end], offset)
 
 
 def write_in_turns(files, rounds):
