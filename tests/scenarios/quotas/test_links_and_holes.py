@@ -1,5 +1,6 @@
 """A quota counts each file once, and only its allocated bytes."""
 
+import contextlib
 import mmap
 import os
 import random
@@ -9,6 +10,7 @@ import pytest
 
 from harness.basics import MIB, UNPRIVILEGED, run
 from harness.calls import create, write_synced
+from harness.local import frozen
 
 from .test_accounting import exceeds, start, used
 
@@ -99,17 +101,23 @@ def test_preallocation_beyond_the_end_hides_no_hole(sandbox):
 
 
 @pytest.mark.parametrize("is_on_one_mount", [False, True])
-def test_a_mapping_takes_no_space_that_is_promised_to_a_write(sandbox, is_on_one_mount):
+@pytest.mark.parametrize("has_write_lease", [False, True])
+def test_a_mapping_takes_no_space_that_is_promised_to_a_write(sandbox, is_on_one_mount, has_write_lease):
     cluster, top = start(sandbox)
     other = top if is_on_one_mount else cluster.mount("other") / "top"
     cluster.dfs("quota", "set", "/top", "--bytes", "24MiB")
     mapped = create(top / "map")
     os.ftruncate(mapped, 1 << 30)
+    if not has_write_lease:
+        # This recalls it.
+        cluster.dfs("quota", "set", "/top", "--bytes", "24MiB")
 
     with mmap.mmap(mapped, 0) as pages:
         pages[: 24 * MIB] = b"a" * (24 * MIB)
-        written = create(other / "written", b"acknowledged")
-        exceeds(pages.flush)
+        written = create(other / "written")
+        os.write(written, b"acknowledged")
+        with contextlib.nullcontext() if is_on_one_mount else frozen(cluster.processes["other"].pid):
+            exceeds(pages.flush)
         os.fsync(written)
     os.close(written)
     os.close(mapped)

@@ -26,7 +26,7 @@ const CREDIT_MAX: u64 = u64::MAX - 1;
 /// its lease again.
 const EXHAUSTED: Duration = Duration::from_secs(3);
 const WRITE_BACK_WAIT: Duration = Duration::from_millis(250);
-/// How long the pages of a mapping wait for promised space, each time. A recall may be waiting for them.
+/// How long the pages of a mapping wait for promised space. A recall may be waiting for them.
 const PAGES_WAIT: Duration = Duration::from_secs(2);
 
 /// A quota that leaves too little, and the files whose credit is in the way.
@@ -168,12 +168,16 @@ impl Drop for Paging<'_> {
 }
 
 /// The same for the pages of a mapping. The reservations cannot end before those pages are written, so this
-/// closes their windows, and waits only until the other files below the quota are written back.
-async fn drain(namespace: &Arc<Namespace>, quota: QuotaId, ino: InodeNo) -> Result<(), NotLeading> {
+/// closes their windows, and waits only until the other files below the quota are written back. False: that
+/// takes too long.
+async fn drain(namespace: &Arc<Namespace>, quota: QuotaId, ino: InodeNo) -> Result<bool, NotLeading> {
     let paging = {
         let mut ledger = namespace.quotas.ledger.lock();
         ledger.exhausted.insert(quota, namespace.now() + EXHAUSTED);
         ledger.release_all(namespace, quota);
+        if ledger.overdue.contains_key(&quota) {
+            return Ok(false);
+        }
         ledger.paging.insert(ino);
         ledger.paging.clone()
     };
@@ -181,7 +185,12 @@ async fn drain(namespace: &Arc<Namespace>, quota: QuotaId, ino: InodeNo) -> Resu
 
     let mut leased = namespace.tables().leases.write_leased();
     leased.retain(|other| !paging.contains(other));
-    write_barrier::recall(namespace, write_barrier::below(namespace, quota.0, &leased).await).await
+    let recall = write_barrier::recall(namespace, write_barrier::below(namespace, quota.0, &leased).await);
+    let Ok(outcome) = tokio::time::timeout(PAGES_WAIT, recall).await else {
+        namespace.quotas.ledger.lock().overdue.insert(quota, namespace.now() + EXHAUSTED);
+        return Ok(false);
+    };
+    outcome.map(|()| true)
 }
 
 fn granted(take: &v1::TakeCredit, grant: Option<Grant>) -> Body {
@@ -240,9 +249,8 @@ async fn credit_for(link: &SessionLink, take: &v1::TakeCredit) -> Result<FsResul
         recalls += 1;
         let may_recall = shortage.is_reclaimable && recalls <= RECALLS;
         if may_recall && take.is_mapping {
-            match tokio::time::timeout(PAGES_WAIT, drain(&link.namespace, quota, ino)).await {
-                Ok(outcome) => outcome?,
-                Err(_) => return Ok(Err(super::refusal(link, &shortage.limit, Unit::Bytes))),
+            if !drain(&link.namespace, quota, ino).await? {
+                return Ok(Err(super::refusal(link, &shortage.limit, Unit::Bytes)));
             }
             drained = Some(quota);
         } else if may_recall {

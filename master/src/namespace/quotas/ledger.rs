@@ -40,6 +40,8 @@ pub struct Ledger {
     pub credits: BTreeMap<InodeNo, Credit>,
     /// Quotas that a write has found used up, and until when they get no reservations.
     pub exhausted: BTreeMap<QuotaId, Duration>,
+    /// Quotas whose promised space has not come back in time, and until when no mapping waits for it again.
+    pub overdue: BTreeMap<QuotaId, Duration>,
     /// The files whose mapped pages wait for space. Their leases cannot return meanwhile.
     pub paging: BTreeSet<InodeNo>,
 }
@@ -65,6 +67,7 @@ impl Ledger {
         let now = namespace.now();
         let tables = namespace.tables();
         self.exhausted.retain(|_, until| now < *until);
+        self.overdue.retain(|_, until| now < *until);
         self.reservations.retain_sessions(|session| tables.sessions.contains_key(&session));
         self.credits.retain(|ino, credit| tables.leases.held(credit.session, *ino) == Some(Kind::Write));
     }
