@@ -80,6 +80,8 @@ fn explain(error: &SettingsError, user_file: Option<&Path>) -> Unusable {
              (for a local cluster: . .dfs/cluster.env), or write masters = [\"host:port\"] to {}",
             user_file.unwrap_or(Path::new(DEFAULT_PATH)).display()
         )
+    } else if is_closed {
+        format!("{error}; ask an admin to run this, or for a credential of your own")
     } else {
         error.to_string()
     };

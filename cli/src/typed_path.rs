@@ -242,7 +242,10 @@ impl Remote {
         if local.components().any(|name| name == Component::ParentDir) {
             return Ok(None);
         }
-        let Some(translated) = self.through_mount(&point, local, follows).await else { return Ok(None) };
+        let Some(translated) = self.through_mount(&point, local, follows).await else {
+            // As a path below the root, it would be created there, and then hide the mount's.
+            return if self.is_confined_in(&point).await { Err(leads_out(local)) } else { Ok(None) };
+        };
 
         let could_be_created = needs == Needs::Nothing || (needs == Needs::Parent && local == point);
         let check = async || {
@@ -259,23 +262,26 @@ impl Remote {
     }
 
     async fn translated_for_user(&self, typed: &Path, follows: bool) -> Result<Option<Vec<u8>>> {
-        let mut local = mount_table::resolve_outside_mounts(typed);
-        let Some(point) = mount_table::dfs_mount_of(&local) else { return Ok(None) };
-        if typed.as_os_str().as_bytes().ends_with(b"/") {
+        let entered = mount_table::resolve_outside_mounts(typed);
+        if mount_table::dfs_mount_of(&entered).is_none() {
+            return Ok(None);
+        }
+
+        let bytes = typed.as_os_str().as_bytes();
+        let follows = follows || ends_with_dot(bytes);
+        let mut local =
+            ask_mount(move || resolved(&entered, follows)).await.ok_or_else(|| leads_out(typed))?;
+        let point = mount_table::dfs_mount_of(&local).ok_or_else(|| leads_out(typed))?;
+        if bytes.ends_with(b"/") {
             local.push("");
-        } else if ends_with_dot(typed.as_os_str().as_bytes()) {
+        } else if ends_with_dot(bytes) {
             local.push(".");
         }
 
-        let translated = self.through_mount(&point, &local, follows).await.ok_or_else(|| {
-            let typed = format::name(typed.as_os_str().as_bytes());
-            CliError::Usage(format!(
-                "'{typed}' leads out of the mount or directory that this command works in"
-            ))
-        })?;
+        let translated = self.through_mount(&point, &local, follows).await.ok_or_else(|| leads_out(typed))?;
 
         // The commands print paths from the root, and one of those may look like a path in the mount.
-        let literal = self.number_at(typed.as_os_str().as_bytes()).await;
+        let literal = self.number_at(bytes).await;
         if literal.is_some() && typed != point && literal != self.number_at(&translated).await {
             return Err(ambiguous(typed, &translated));
         }
@@ -291,13 +297,27 @@ impl Remote {
 
         let plain = PathBuf::from(OsString::from_vec(normalized(local.as_os_str().as_bytes())));
         let Some(translated) = self.through_mount(point, &plain, true).await else { return Ok(()) };
-        let Some(top) = self.through_mount(point, point, true).await else { return Ok(()) };
+        let Some(top) = self.through_mount(point, point, true).await else {
+            return Err(ambiguous(local, &translated));
+        };
 
         // The cluster's own path may be what is mounted, or a symlink to it.
         if self.number_at(&top).await == self.number_at(point.as_os_str().as_bytes()).await {
             return Ok(());
         }
         Err(ambiguous(local, &translated))
+    }
+
+    /// Whether this session is confined, and the mount is of its cluster.
+    async fn is_confined_in(&self, point: &Path) -> bool {
+        if self.client.root_number() <= InodeNo::ROOT.get() {
+            return false;
+        }
+
+        let own = InodeIdentity::new(&self.client.cluster_id(), &Attr::default());
+        let point = point.to_owned();
+        let mount = ask_mount(move || InodeIdentity::of(&point)).await;
+        matches!(mount, Some(Ok(mount)) if mount.is_of_same_cluster(&own))
     }
 
     /// The inode that a path of the cluster leads to.
@@ -385,6 +405,23 @@ impl Remote {
         }
         Ok(if path.is_empty() { b"/".to_vec() } else { path })
     }
+}
+
+fn leads_out(local: &Path) -> CliError {
+    let local = format::name(local.as_os_str().as_bytes());
+    CliError::Usage(format!("'{local}' leads out of the mount or directory that this command works in"))
+}
+
+/// An absolute path as the kernel resolves it, as far as it exists.
+fn resolved(path: &Path, follows_last: bool) -> PathBuf {
+    let is_kept = !follows_last && path.file_name().is_some();
+    let mut heads = path.ancestors().skip(usize::from(is_kept));
+    let real = heads.find_map(|head| {
+        let mut real = head.canonicalize().ok()?;
+        real.extend(path.strip_prefix(head).ok()?);
+        Some(real)
+    });
+    real.unwrap_or_else(|| path.to_owned())
 }
 
 fn ambiguous(local: &Path, translated: &[u8]) -> CliError {

@@ -2,7 +2,7 @@
 
 use super::undo;
 use crate::context::Context;
-use crate::error::{About, CliError};
+use crate::error::{About, CliError, print_error};
 use crate::file_access::{Last, Remote, join};
 use crate::format::accounts::{group_name, parse_group, parse_user, user_name};
 use crate::output::table;
@@ -143,6 +143,10 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
 
             if context.output.json {
                 return context.output.value(&lines.iter().map(|line| &line.usage).collect::<Vec<_>>());
+            }
+
+            if lines.is_empty() && ino != InodeNo::ROOT && !context.output.quiet {
+                print_error("no quota is set at or below this directory; one above it may apply");
             }
             context.output.text(&show(&lines))
         }

@@ -107,9 +107,9 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
     let typed = path.as_bytes();
 
     // An absolute path also has a meaning in the cluster if only the trash has something there.
-    let is_absolute = typed.starts_with(b"/");
-    let mut path = if is_absolute { trash_path(remote, typed, typed).await? } else { Vec::new() };
-    let is_literal = is_absolute
+    let literal = if typed.starts_with(b"/") { trash_path(remote, typed, typed).await.ok() } else { None };
+    let mut path = literal.clone().unwrap_or_default();
+    let is_literal = literal.is_some()
         && (path.is_empty() || !history.list_trash(&path).read(1).await.about(&shown)?.is_empty());
     if !is_literal {
         let absolute = remote.absolute_as(typed, Needs::FormerEntry, Last::Keep).await?;

@@ -66,7 +66,9 @@ impl<'u> Survey<'u> {
         let was_confined = earlier.max_by_key(|row| row.created_ms).is_some_and(|row| row.root != 0);
         let confine = new.confine || (identity.is_none() && was_confined);
         let is_confined = confine || identity.as_ref().is_some_and(|identity| identity.root != 0);
-        if is_confined && !new.teams.is_empty() {
+        let is_member = |user: &Cred| self.teams.values().filter_map(team_of).any(|gid| user.in_group(gid));
+        let loses_team = new.confine && current.as_ref().is_some_and(is_member);
+        if loses_team || (is_confined && !new.teams.is_empty()) {
             return Err(UserError::ConfinedMember);
         }
 

@@ -172,6 +172,13 @@ def test_a_path_may_lead_into_the_mount_through_a_symlink_and_a_closed_top(site)
     ann.dfs("sync", link / "ann")
     ann.dfs("trash", "restore", link / "ann/file")
     assert (home / "file").read_text() == "text\n"
+
+    ann.shell(f"cd {link}/ann; mkdir sub; ln -s {link}/ann absolute; ln -s /etc local; rm file")
+    ann.dfs("trash", "restore", f"{link}/ann/sub/../file")
+    assert ann.dfs("cat", link / "ann/absolute/file").stdout == "text\n"
+    ann.refused("leads out of", "cat", link / "ann/local/passwd", status=2)
+    ann.dfs("rm", link / "ann/local")
+    assert sorted(os.listdir(home)) == ["absolute", "file", "sub"]
     site.stop("closed")
 
 
@@ -298,7 +305,9 @@ def test_a_confined_identity_never_takes_a_path_above_its_root_for_one_below(sit
     assert cat.dfs("cat", "../file", cwd=home / "sub").stdout == "mine\n"
     cat.refused("leads out of", "rm", "../file", cwd=home, status=2)
     cat.refused("leads out of", "cat", "up", cwd=home / "sub", status=2)
-    cat.refused("No such file", "cat", home / "sub/up")
+    cat.refused("leads out of", "cat", home / "sub/up", status=2)
+    cat.refused("leads out of", "mkdir", "-p", site.top / "lab/beside/x", status=2)
+    assert sorted(os.listdir(home)) == ["file", "sub"]
     assert (home / "file").exists()
 
 
@@ -314,7 +323,7 @@ def test_the_doctor_asks_nothing_of_a_user_that_needs_root(site):
 
 def test_a_user_without_settings_finds_the_cluster_and_cannot_administer_it(site):
     ann = Person(site, ANN)
-    ann.refused("Permission denied", "access", "ls", status=2, cwd=site.top)
+    ann.refused("ask an admin", "access", "ls", status=2, cwd=site.top)
 
     ann.environment["XDG_CONFIG_HOME"] = "/nowhere"
     assert ann.dfs("pwd", cwd=site.top).stdout == "/\n"

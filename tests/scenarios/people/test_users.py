@@ -192,6 +192,7 @@ def test_a_group_of_this_machine_is_not_taken_for_another(cluster):
     assert listed(cluster)["quin"]["gid"] != 3200
 
     cluster.dfs("user", "add", "rosa", "--team", "masers")
+    cluster.refused(2, "cannot reach a team", "user", "add", "rosa", "--confine")
     Path("group").write_text(GROUP + "masers:x:3400:\n")
     done = with_accounts("access", "set", "rosa", "--remove-group", "masers", env=cluster.environment, check=False)
     assert done.returncode != 0
