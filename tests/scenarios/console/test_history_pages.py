@@ -108,12 +108,10 @@ def test_a_large_folder_shows_progress_and_no_action_runs_twice(site, home, user
             assert not first.done(), first.result()
             return [action for action in ok(user, "GET", "progress") if action["done"] and not action["checking"]]
 
-        site.dfs("limit", "set", "--identity", user.name, "--ops", 100)
+        site.dfs("limit", "set", "--identity", user.name, "--ops", 20)
         with ThreadPoolExecutor() as pool:
             first = pool.submit(ok, user, "POST", call, **values)
             actions = wait_for("it has begun", counting)
-            site.dfs("limit", "set", "--identity", user.name, "--ops", 20)
-
             assert f"{title} was still in progress" in refusal(user, "POST", call, **values)
             if also_refused:
                 assert f"{title} was still in progress" in refusal(user, "POST", also_refused, path="/")

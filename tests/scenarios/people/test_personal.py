@@ -237,7 +237,7 @@ def test_a_bind_mount_shows_no_version_from_when_its_directory_was_private(site)
 
     earlier = subprocess.Popen([*ann.prefix, ann.program, "watch", "--from", "0", "/mnt"], env=ann.environment, stdout=subprocess.PIPE, text=True)
     try:
-        assert "missed" in earlier.stdout.readline()
+        assert "missed" in next(line for line in earlier.stdout if "missed" in line or "text" in line)
     finally:
         earlier.kill()
         earlier.wait()

@@ -8,7 +8,8 @@ from harness.sites import Sites
 
 
 def active(site):
-    return {row["name"]: row for row in site.json("access", "ls") if row["state"] == "active"}
+    """Without the chunk daemons, which register at any time."""
+    return {row["name"]: row for row in site.json("access", "ls") if row["state"] == "active" and row["role"] != "chunkd"}
 
 
 def test_a_second_site_gets_the_identities_and_no_more_access(sandbox):

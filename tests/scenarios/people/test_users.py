@@ -154,7 +154,7 @@ def test_a_removed_user_leaves_files_that_no_namesake_gets(cluster):
     assert cluster.json("user", "add", "gus")["uid"] != uid
     cluster.refused(1, f"belongs to user {uid}", "user", "add", "finn", "--out", "back.credential")
     cluster.dfs("user", "add", "finn", "--uid", uid, "--out", "back.credential")
-    assert cluster.dfs(*credential("back"), "cat", "/home/finn/thesis").stdout == "text"
+    assert cluster.dfs(*credential("back"), "cat", "/thesis").stdout == "text"
 
 
 def test_without_authentication_a_user_has_a_home_and_a_quota(sandbox):
