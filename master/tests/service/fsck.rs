@@ -50,7 +50,8 @@ async fn damage_is_found_and_repaired_and_caching_clients_see_the_repair() {
     kv.apply(&write_set([with_five_names(&*kv, ino), (keys::orphan(InodeNo(4711)), Some(vec![0]))])).unwrap();
     let attributes = || query::Op::GetAttr(GetAttr { ino, generation: 0 });
     eventually_leased(&mut holder, ino, attributes()).await;
-    assert_eq!(fsck(&address, false).await.problems.len(), 2);
+    // The usage counters depend on the link count, so they seem wrong too.
+    assert_eq!(fsck(&address, false).await.problems.len(), 3);
 
     let repairing = tokio::spawn({
         let address = address.clone();
@@ -60,7 +61,7 @@ async fn damage_is_found_and_repaired_and_caching_clients_see_the_repair() {
     assert_eq!(recall.ino, ino);
     holder.give_back(&recall).await;
     let reply = soon(repairing).await.unwrap();
-    assert_eq!((reply.mended.len(), reply.problems.len()), (2, 0), "{reply:?}");
+    assert_eq!((reply.mended.len(), reply.problems.len()), (3, 0), "{reply:?}");
     let Body::Entry(entry) = holder.query(attributes()).await else { panic!("no attributes") };
     assert_eq!(entry.attr.unwrap().nlink, 1);
     assert_eq!(check_invariants(&*kv), Vec::<String>::new());
@@ -140,8 +141,9 @@ async fn damage_of_a_file_that_waits_for_lost_daemons_is_left_and_other_damage_r
     let kv = master.node().kv();
     kv.apply(&write_set([waits, other].map(|ino| with_five_names(&*kv, ino)))).unwrap();
     let reply = fsck(&address, true).await;
-    assert_eq!(reply.mended.len(), 1, "{reply:?}");
-    assert!(reply.mended[0].contains(&format!("inode {other}")), "{reply:?}");
+    assert_eq!(reply.mended.len(), 2, "{reply:?}");
+    assert!(reply.mended[0].contains("recounted"), "{reply:?}");
+    assert!(reply.mended[1].contains(&format!("inode {other}")), "{reply:?}");
     assert!(reply.problems.iter().any(|line| line.contains(&format!("inode {waits}"))), "{reply:?}");
     master.shutdown().await;
 }

@@ -122,7 +122,7 @@ fn a_place_has_the_rights_of_its_moment_within_a_batch() {
 }
 
 #[test]
-fn an_acl_that_is_too_long_to_record_counts_as_it_is_now() {
+fn an_acl_that_is_too_long_to_record_counts_only_for_a_running_watch() {
     const NO_ID: u32 = u32::MAX;
     let w = world_at(FeatureLevel::V8);
     let dir = w.make(&root(), ROOT, "d", Kind::Dir, 0o700).unwrap().ino;
@@ -131,8 +131,14 @@ fn an_acl_that_is_too_long_to_record_counts_as_it_is_now() {
     entries.extend([(0x04, 0, NO_ID), (0x10, 5, NO_ID), (0x20, 0, NO_ID)]);
     w.set_xattr(&root(), dir, "system.posix_acl_access", &permissions::acl_bytes(&entries)).unwrap();
 
+    let member = user(1000);
+    let viewer = || Viewer::new(&w.kv, InodeNo::ROOT, &member).unwrap();
+    let (mut running, _) =
+        Feed::begin(&w.kv, &mut viewer(), InodeNo::ROOT, bytes::Bytes::new(), None).unwrap().unwrap();
+
     body(w.run(audited(&w, mutation::Op::Create(new(dir, "f", Kind::File, 0o644))))).unwrap();
     assert!(read::state(&w.kv).unwrap().bytes < 200);
-    assert_eq!(watched(&w, 1000), ["d/f"]);
+    assert_eq!(running.advance(&w.kv, &mut viewer()).unwrap().events[0].path, "d/f");
+    assert_eq!(watched(&w, 1000), [""], "a replay reports a gap");
     assert!(watched(&w, 2000).is_empty());
 }
