@@ -28,7 +28,7 @@ use super::{Leadership, Member, NotLeader, RaftConfig, RaftStatus};
 use crate::commands::{Command, Outcome};
 use crate::state::Kv;
 use crate::storage::disk_reserve::{self, SpaceLevel};
-use crate::storage::identity::KnownLevel;
+use crate::storage::identity::{DirLock, KnownLevel};
 use crate::storage::raft_meta;
 use crate::storage::start_error::StartError;
 use crate::storage::state_store::cache_stats::CacheHits;
@@ -40,7 +40,6 @@ use openraft::storage::RaftLogStorage;
 use openraft::{Config, SnapshotPolicy};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -87,7 +86,7 @@ pub struct Node {
     sole_voter: Arc<AtomicBool>,
     failure: watch::Receiver<Option<String>>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
-    lock: Mutex<Option<File>>,
+    lock: Mutex<Option<DirLock>>,
 }
 
 impl Node {

@@ -78,7 +78,7 @@ pub struct Opened {
     pub group: u64,
     pub disk_reserve: Arc<DiskReserve>,
     /// Keeps other processes out; None in the simulator.
-    pub lock: Option<fs::File>,
+    pub lock: Option<identity::DirLock>,
 }
 
 fn failed(dir: &Path) -> impl Fn(io::Error) -> StartError {

@@ -34,10 +34,21 @@ fn is_formed(group: &u64) -> bool {
 
 const ROLE: &str = "master";
 
+/// The lock on a data directory.
+#[derive(Debug)]
+pub struct DirLock(fs::File);
+
+impl Drop for DirLock {
+    /// Closing would not release it while a child process that has not reached exec shares the descriptor.
+    fn drop(&mut self) {
+        let _released_at_close = self.0.unlock();
+    }
+}
+
 /// A data directory that this master has claimed.
 pub struct Claimed {
     /// Keeps other processes out while it lives.
-    pub lock: fs::File,
+    pub lock: DirLock,
     /// Which restore or recovery began its group; 0: none.
     pub group: u64,
 }
@@ -53,7 +64,7 @@ fn failed(dir: &Path, action: &str, error: &io::Error) -> StartError {
 ///
 /// # Errors
 /// `Failed` when another process uses it or it cannot be worked with.
-pub fn lock(dir: &Path) -> Result<fs::File, StartError> {
+pub fn lock(dir: &Path) -> Result<DirLock, StartError> {
     fs::create_dir_all(dir).map_err(|error| failed(dir, "cannot make the data directory", &error))?;
     if let Err(error) = super::disk_reserve::overwrite_in_place(dir) {
         tracing::warn!(%error, "cannot turn copy-on-write off: a full disk may stop this master");
@@ -62,7 +73,7 @@ pub fn lock(dir: &Path) -> Result<fs::File, StartError> {
     let lock = fs::OpenOptions::new().create(true).append(true).open(dir.join("LOCK"));
     let lock = lock.map_err(|error| failed(dir, "cannot write to the data directory", &error))?;
     match lock.try_lock() {
-        Ok(()) => Ok(lock),
+        Ok(()) => Ok(DirLock(lock)),
         Err(fs::TryLockError::WouldBlock) => {
             Err(StartError::Failed(format!("{} is in use by another process", dir.display())))
         }
@@ -286,6 +297,16 @@ mod tests {
         fs::create_dir(dir.path().join("IDENTITY.tmp")).unwrap();
         level.raise(FeatureLevel::V7);
         assert_eq!((level.get(), level.recorded()), (FeatureLevel::V7, FeatureLevel::V6));
+    }
+
+    #[test]
+    fn a_lock_ends_although_a_child_shares_its_descriptor() {
+        let dir = tempfile::tempdir().unwrap();
+        let first = lock(dir.path()).unwrap();
+        let _inherited = first.0.try_clone().unwrap();
+
+        drop(first);
+        assert!(lock(dir.path()).is_ok());
     }
 
     #[test]

@@ -69,7 +69,7 @@ pub struct Restored {
 
 /// A restore whose file and directory have been checked.
 pub struct Prepared {
-    lock: fs::File,
+    lock: identity::DirLock,
     pub summary: Summary,
     /// What the chunk daemons know to be revoked. None: none has told.
     revocations: Option<SignedRevocations>,
