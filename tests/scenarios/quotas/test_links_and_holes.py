@@ -113,9 +113,11 @@ def test_a_mapping_takes_no_space_that_is_promised_to_a_write(sandbox, is_on_one
         cluster.dfs("quota", "set", "/top", "--bytes", "24MiB")
 
     with mmap.mmap(mapped, 0) as pages:
-        pages[: 24 * MIB] = b"a" * (24 * MIB)
+        # The kernel may write these back at any time, so they leave room for the write.
+        pages[: 24 * MIB - BLOCK] = b"a" * (24 * MIB - BLOCK)
         written = create(other / "written")
         os.write(written, b"acknowledged")
+        pages[24 * MIB - BLOCK : 24 * MIB] = b"a" * BLOCK
         with contextlib.nullcontext() if is_on_one_mount else frozen(cluster.processes["other"].pid):
             exceeds(pages.flush)
         os.fsync(written)
