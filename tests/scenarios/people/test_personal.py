@@ -189,7 +189,8 @@ def in_sandbox(site, script):
 
 def test_a_bind_mount_gives_only_its_directory_and_a_read_only_one_no_changes(site):
     home = make_home(site, "bound/ann", ANN)
-    Person(site, ANN).shell(f"cd {home}; mkdir -p project/raw; echo a >private; echo b >project/b; echo c >project/c; sync private project/*; rm private project/c")
+    Person(site, ANN).shell(f"cd {home}; mkdir -p project/raw; echo a >private; echo b >project/b; echo c >project/c")
+    Person(site, ANN).shell(f"cd {home}; sync private project/*; rm private project/c")
     site.dfs("sync", site.top)
 
     inside = Person(site, ANN, wrapper=in_sandbox(site, f"mount --bind {home}/project /mnt"))
