@@ -251,6 +251,7 @@ fn operations(dir: u64, file: u64, symlink: u64) -> Vec<(request::Op, &'static s
         (change(dir, Change::SetQuota(message!(Quota {}))), "..prpps"),
         (change(dir, Change::SetTrash(message!(SetTrash {}))), "...rpps"),
         (change(dir, Change::TakePlace(message!(TakePlace {}))), "sssrpps"),
+        (change(file, Change::MarkCopy(message!(MarkCopy {}))), "ssprpps"),
         (change(dir, Change::PurgeTrash(message!(TrashKeys {}))), "...r..s"),
         (change(file, Change::SetVersions(1)), "...rpps"),
         (change(file, Change::KeepVersion(message!(KeepVersion {}))), "...raas"),

@@ -358,8 +358,9 @@ def test_ticks_and_a_half_typed_search_survive_a_refusal_and_an_upload(site, hom
     search.press("ArrowLeft")
     held[0].continue_()
 
-    expect(row(own, "album")).to_be_visible()
+    # The notice goes away after seconds, and a search of a hundred rows can take that long.
     expect(own.locator("#notices")).to_contain_text("leaves out empty folders")
+    expect(row(own, "album")).to_be_visible()
     own.keyboard.type("x")
     expect(search).to_have_value("haxl")
     expect(bar).to_contain_text("2 selected")
