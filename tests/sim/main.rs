@@ -531,7 +531,7 @@ fn shows(defect: Defect) -> (Scenario, &'static str, u64) {
         Defect::QuorumIgnored => (Scenario::LostQuorum, "I12:", 1),
         Defect::NoWriteBarrier => (Scenario::World, "I14:", history::FIRST_SEED),
         Defect::FragmentsUnverified => (Scenario::Forms, "I16:", 3),
-        Defect::ObjectsUnverified => (Scenario::Forms, "I16:", 2),
+        Defect::ObjectsUnverified => (Scenario::Forms, "I16:", 8),
         Defect::ClaimsIgnored => (Scenario::Clones, "I21:", 3),
         Defect::BackupNotHeld => (Scenario::Backup, "I14:", 1),
         Defect::OwnClockTrusted => (Scenario::WrongClock, "I20:", 1),
@@ -543,7 +543,7 @@ fn shows(defect: Defect) -> (Scenario, &'static str, u64) {
         Defect::AclIgnored => (Scenario::Permissions, "permissions:", 1),
         Defect::LeaderLeaseEndless => (Scenario::PausedLeaders, "I5:", 1),
         Defect::LeaderLeaseExtendsSessions => (Scenario::PausedLeaders, "I5:", 19),
-        Defect::LostLockUnfenced => (Scenario::Outages, "I18:", 7),
+        Defect::LostLockUnfenced => (Scenario::Outages, "I18:", 1),
         Defect::TimedOutDataDropped => (Scenario::Outages, "I19:", 7),
     }
 }
