@@ -369,10 +369,10 @@ impl Users {
         }
 
         // Also if it is revoked: an interrupted call may not have reached the chunk daemons.
-        if let Some(admin) = self.admin.as_ref().filter(|_| had_identity) {
+        if had_identity && let Some(admin) = &self.admin {
             admin.revoke_identity(name).await?;
         }
-        if let Some(dir) = home.as_ref().filter(|_| is_marked) {
+        if is_marked && let Some(dir) = &home {
             directories::mark_home(dir, None).await?;
             self.fs.sync().await?;
         }

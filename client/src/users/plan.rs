@@ -109,7 +109,9 @@ impl<'u> Survey<'u> {
 
         // 3. The groups. A repeat adds only those that it names, and so none that an admin has removed.
         let mut groups: Vec<_> = current.or(account).iter().flat_map(Cred::all_groups).collect();
-        groups.extend(marked.filter(|_| groups.is_empty()).map(|home| home.gid));
+        if groups.is_empty() {
+            groups.extend(marked.map(|home| home.gid));
+        }
         for group in &new.groups {
             groups.push(self.users.gid(group).await?);
         }
@@ -130,7 +132,11 @@ impl<'u> Survey<'u> {
 
     /// Why a directory cannot be given away. `own`: an identity that does not count.
     async fn obstacle(&self, place: &Place, own: &str) -> FsResult<Option<Kept>> {
-        let Some(dir) = place.dir.as_ref().filter(|_| !place.is_assigned) else { return Ok(None) };
+        if place.is_assigned {
+            return Ok(None);
+        }
+
+        let Some(dir) = &place.dir else { return Ok(None) };
         if let Some(gid) = team_of(dir.attr()) {
             return Ok(Some(Kept::Team(gid)));
         }

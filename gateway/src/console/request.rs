@@ -179,7 +179,7 @@ macro_rules! whole_numbers {
 }
 whole_numbers!(u32, u64, usize);
 
-/// A time such as `15m` or `7d`. Only `0` needs no unit: whoever types `30` rarely means seconds.
+/// A time such as `15m` or `7d`. Only `0` needs no unit: a user who types `30` rarely means seconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Seconds(pub u64);
 
