@@ -52,7 +52,8 @@ pub enum Last {
     Follow,
     /// Only with a trailing slash.
     Keep,
-    /// Never, because the name is to be removed or moved. With a trailing slash, a symlink is an error.
+    /// Never, because the name is to be removed, moved or replaced. With a trailing slash, a symlink is an
+    /// error.
     Remove,
 }
 

@@ -39,3 +39,13 @@ pub fn resolve_outside_mounts(path: &Path) -> PathBuf {
     }
     reached
 }
+
+/// Whether the last name of an absolute path is a symlink outside the mounts of dfs that leads into one.
+pub fn is_symlink_into_mount(path: &Path) -> bool {
+    let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else { return false };
+
+    let entry = resolve_outside_mounts(dir).join(name);
+    dfs_mount_of(&entry).is_none()
+        && entry.is_symlink()
+        && dfs_mount_of(&resolve_outside_mounts(&entry)).is_some()
+}

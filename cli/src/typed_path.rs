@@ -13,7 +13,8 @@
 //! one. If it makes sense both ways, it is the cluster's, but is refused while the shell is in that mount.
 //!
 //! A session with a personal credential exists only beside a mount. For it, a path may get into the mount
-//! through symlinks, and is refused if it leads to different files both ways.
+//! through symlinks, and is refused if it leads to different files both ways. Such a symlink never stands for
+//! its target where the name is to be removed, moved or replaced.
 
 use crate::current_dir::{CWD_VARIABLE, CurrentDir};
 use crate::error::{About, CliError};
@@ -106,10 +107,7 @@ impl Remote {
     pub async fn absolute_as(&self, path: &[u8], needs: Needs, last: Last) -> Result<Vec<u8>> {
         // An empty path must stay invalid.
         if !is_relative(path) {
-            return Ok(self
-                .translated(path, needs, follows(last, path))
-                .await?
-                .unwrap_or_else(|| path.to_vec()));
+            return Ok(self.translated(path, needs, last).await?.unwrap_or_else(|| path.to_vec()));
         }
 
         let start = self.start().await?;
@@ -223,13 +221,21 @@ impl Remote {
         }
     }
 
-    async fn translated(&self, path: &[u8], needs: Needs, follows: bool) -> Result<Option<Vec<u8>>> {
+    async fn translated(&self, path: &[u8], needs: Needs, last: Last) -> Result<Option<Vec<u8>>> {
         if CurrentDir::from_environment().is_some() || self.has_no_typed_path.load(Ordering::Relaxed) {
             return Ok(None);
         }
 
         let local = Path::new(OsStr::from_bytes(path));
+        let follows = follows(last, path);
         if self.is_personal {
+            if last == Last::Remove && mount_table::is_symlink_into_mount(local) {
+                return Err(CliError::Usage(format!(
+                    "'{}' is a symlink outside the mount: give the path that it leads to, or use rm or mv on \
+                     the symlink itself",
+                    format::name(path)
+                )));
+            }
             return Box::pin(self.translated_for_user(local, follows)).await;
         }
 

@@ -36,7 +36,7 @@ pub async fn run(context: &Context, remote: &Remote, args: Args) -> Result {
             let place = if is_dir {
                 remote.walk_below(link, &base_name(target).unwrap_or_default(), Last::Keep).await?
             } else {
-                remote.walk(link, Last::Keep).await?
+                remote.walk(link, if args.force { Last::Remove } else { Last::Keep }).await?
             };
             create_link(context, remote, &args, target, &place).await
         };

@@ -3,7 +3,7 @@
 use crate::context::Context;
 use crate::each::{Each, Written};
 use crate::error::{About, CliError};
-use crate::file_access::{Last, Remote, base_name};
+use crate::file_access::{Last, Remote, name_of_copy};
 use crate::typed_path::Needs;
 use crate::{Result, format, json};
 use std::ffi::OsString;
@@ -53,7 +53,7 @@ async fn move_path(
 ) -> Result {
     let from = remote.walk(source, Last::Remove).await?;
     let moved = from.existing()?;
-    let Some(name) = base_name(source) else {
+    let Some(name) = name_of_copy(source) else {
         return Err(CliError::failed(from.shown(), "cannot be moved"));
     };
 
@@ -66,7 +66,7 @@ async fn move_path(
         if end < target.len() && !from.is_dir() {
             return Err(CliError::failed(format::name(target), "Not a directory"));
         }
-        remote.walk(&target[..end], Last::Keep).await?
+        remote.walk(&target[..end], Last::Remove).await?
     };
 
     if let Some(old) = to.attr {

@@ -182,6 +182,36 @@ def test_a_path_may_lead_into_the_mount_through_a_symlink_and_a_closed_top(site)
     site.stop("closed")
 
 
+def test_a_symlink_into_the_mount_never_loses_its_target(site):
+    home = make_home(site, "linked/ann", ANN)
+    ann = Person(site, ANN)
+    ann.shell(f"cd {home}; mkdir data; echo kept >data/file; echo other >other; ln -s data inner; sync data/file other")
+    to_dir, to_file = site.home / "to-dir", site.home / "to-file"
+    to_dir.symlink_to(home / "data")
+    to_file.symlink_to(home / "data/file")
+
+    for command in (
+        ("rm", "-r", to_dir),
+        ("rm", "-r", f"{to_dir}/"),
+        ("rm", home / "other", to_file),
+        ("mv", to_dir, home / "moved"),
+        ("mv", f"{to_dir}/.", home / "moved"),
+        ("mv", home / "other", to_file),
+        ("ln", "-f", home / "other", to_file),
+    ):
+        ann.refused("is a symlink outside the mount", *command, status=2)
+    ann.refused("cannot be moved", "mv", f"{home}/inner/.", home / "moved")
+
+    # With a credential of one's own, it is a path of the cluster.
+    site.refused(1, "No such file", "rm", "-r", to_dir)
+    assert sorted(os.listdir(home)) == ["data", "inner", "other"]
+    assert (home / "data/file").read_text() == "kept\n"
+
+    ann.dfs("mv", home / "other", to_dir)
+    ann.dfs("rm", to_dir / "other")
+    assert [os.path.basename(path) for path in ann.trash(to_dir)] == ["other"]
+
+
 def in_sandbox(site, script):
     """A wrapper that runs a command in a mount namespace of its own, where the script has mounted /mnt."""
     return ["unshare", "--mount", "sh", "-ec", f'{script}; umount -l {site.top}; exec "$@"', "-"]
