@@ -95,6 +95,7 @@ impl AccessControl {
             superseding_ms: 0,
             has_copies: false,
             changed_ms: 0,
+            root_changed_ms: 0,
             last_addresses: Vec::new(),
             ..rule
         };

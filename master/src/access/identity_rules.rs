@@ -161,6 +161,7 @@ pub fn change(
         new.root = root;
         new.path = request.path.clone();
         new.former_roots.clear();
+        new.root_changed_ms = now_ms;
     }
     check_rule(&new)?;
 
@@ -173,8 +174,8 @@ pub fn change(
 
 /// A row with the root and the groups of another.
 pub fn with_rule_of(row: IdentityRow, model: &IdentityRow) -> IdentityRow {
-    let IdentityRow { root, path, former_roots, user, changed_ms, .. } = model.clone();
-    IdentityRow { root, path, former_roots, user, changed_ms, ..row }
+    let IdentityRow { root, path, former_roots, user, changed_ms, root_changed_ms, .. } = model.clone();
+    IdentityRow { root, path, former_roots, user, changed_ms, root_changed_ms, ..row }
 }
 
 fn regroup(row: &IdentityRow, request: &ChangeIdentityRequest) -> Result<Option<Cred>, IdentityError> {
@@ -297,6 +298,7 @@ pub fn awaiting_renewal(all: Vec<IdentityRow>, authorities: u64, now_ms: u64) ->
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::namespace::confinement::AccessRule;
     use dfs_proto::v1::JoinTokenRow;
 
     const NOW: u64 = 1000;
@@ -416,11 +418,29 @@ mod tests {
 
         assert_eq!(change(&row, &to(0), NOW), Ok(row.clone()));
         assert_eq!(change(&row, &to(5), NOW), Ok(row.clone()));
-        assert_eq!(change(&row, &to(1), NOW), Ok(IdentityRow { changed_ms: NOW + 10, ..active() }));
+        assert_eq!(
+            change(&row, &to(1), NOW),
+            Ok(IdentityRow { changed_ms: NOW + 10, root_changed_ms: NOW, ..active() })
+        );
         assert_eq!(
             change(&with_role(Role::Admin), &to(5), NOW),
             Err(IdentityError::InvalidRule(Role::Admin))
         );
+    }
+
+    #[test]
+    fn only_another_root_hides_earlier_snapshots() {
+        let sees_snapshot = |row: &IdentityRow| AccessRule::new(row, false).sees_above(NOW + 1, 0);
+        let ann = IdentityRow { root: 5, user: Cred::with_groups(7, [7]), ..with_role(Role::User) };
+
+        let add_group = ChangeIdentityRequest { added_groups: vec![8], ..ChangeIdentityRequest::default() };
+        assert!(sees_snapshot(&change(&ann, &add_group, NOW + 2).unwrap()));
+
+        let move_root = ChangeIdentityRequest { root: 6, ..ChangeIdentityRequest::default() };
+        let moved = change(&ann, &move_root, NOW + 2).unwrap();
+        assert!(!sees_snapshot(&moved));
+        assert!(!sees_snapshot(&change(&moved, &add_group, NOW + 3).unwrap()));
+        assert!(!sees_snapshot(&with_rule_of(ann, &moved)));
     }
 
     #[test]

@@ -39,6 +39,7 @@ fn merge_identity(row: &mut IdentityRow, known: &IdentityRow, level: FeatureLeve
         *row = with_rule_of(std::mem::take(row), known);
         if level < FeatureLevel::V8 {
             row.changed_ms = 0;
+            row.root_changed_ms = 0;
             row.former_roots.clear();
         }
     }
@@ -255,7 +256,12 @@ mod tests {
 
     #[test]
     fn the_later_of_two_rules_wins() {
-        let rule = |root, changed_ms| IdentityRow { root, changed_ms, ..IdentityRow::default() };
+        let rule = |root, changed_ms| IdentityRow {
+            root,
+            changed_ms,
+            root_changed_ms: changed_ms,
+            ..IdentityRow::default()
+        };
         let known = &listed(&rule(7, 20)).identities[&0];
 
         assert_eq!(corrected_identity(Some(&rule(5, 10)), known, FeatureLevel::V8), Some(rule(7, 20)));

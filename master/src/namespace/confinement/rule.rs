@@ -18,7 +18,7 @@ pub struct AccessRule {
     pub mount_root: Option<InodeNo>,
     pub(super) is_admin: bool,
     squashes_root: bool,
-    /// When the identity got its present rule.
+    /// When the identity got its present root.
     since_ms: u64,
 }
 
@@ -38,7 +38,7 @@ impl AccessRule {
             mount_root: None,
             is_admin: identity.role() == Role::Admin,
             squashes_root,
-            since_ms: identity.created_ms.max(identity.changed_ms),
+            since_ms: identity.created_ms.max(identity.root_changed_ms),
         }
     }
 
