@@ -1,5 +1,6 @@
 """On a mount, a user needs no credential, and has exactly the rights that the mount gives."""
 
+import itertools
 import json
 import os
 import re
@@ -326,6 +327,27 @@ def test_the_rule_of_the_mounts_identity_holds_and_its_revocation_ends_access(si
     site.dfs("access", "revoke", "tenant")
     assert ann.dfs("--timeout", 5, "cat", tenant / "ann/file", check=False).returncode != 0
     site.kill("tenant")
+
+
+def test_only_a_confined_mount_hides_the_changes_from_before_its_identity(site):
+    home = make_home(site, "let/ann", ANN)
+    ann = Person(site, ANN)
+    ann.shell(f"cd {home}; mkdir previous; rmdir previous; sync .")
+    whole, let = site.mount_with_identity("whole", ""), site.mount_with_identity("let", "--path /let")
+    ann.shell(f"cd {home}; mkdir end; sync .")
+
+    def replayed(path):
+        command = [*ann.prefix, ann.program, "--json", "watch", "--from", "0", path]
+        with subprocess.Popen(command, env=ann.environment, stdout=subprocess.PIPE, text=True) as watch:
+            try:
+                changes = (f"{change['op']} {change['path']}" for change in map(json.loads, watch.stdout))
+                return list(itertools.takewhile(lambda change: not change.endswith("/end"), changes))
+            finally:
+                watch.kill()
+
+    assert replayed(let / "ann") == [f"missed {let}/ann"]
+    assert f"create {whole}/let/ann/previous" in replayed(whole / "let/ann")
+    site.stop("whole", "let")
 
 
 def test_a_confined_identity_never_takes_a_path_above_its_root_for_one_below(site):

@@ -114,6 +114,21 @@ def test_each_sees_only_what_it_could_list(lab):
     assert not [line for line in replayed if "/home/ann/" in line or "late/name" in line]
 
 
+def test_a_tenant_sees_nothing_from_before_it_got_its_root(lab):
+    def replayed(identity):
+        return Watcher(lab, "/", "--from", "0", *identity).until("create /end")
+
+    shell(0, lab.top, "mkdir -m 777 let; mkdir let/previous; rmdir let/previous; sync let")
+    new = lab.identity("new", "--path", "/let", "--user", f"{ANN}:{ANN}")
+    lab.dfs("access", "set", "tenant", "--path", "/let")
+    shell(0, lab.top, "mkdir let/own; sync let")
+    lab.dfs("access", "set", "new", "--add-group", 7)
+    shell(0, lab.top, "mkdir let/end; sync let")
+
+    assert replayed(new) == replayed(lab.tenant) == ["missed /", "create /own"]
+    assert "create /let/previous" in Watcher(lab, "/", "--from", "0", *lab.ben).until("create /let/end")
+
+
 def test_it_ends_with_the_access(lab):
     shell(ANN, lab.top, "mkdir shared/closed shared/removed shared/removed/last")
     closed, removed = (Watcher(lab, f"/shared/{name}", *lab.ben) for name in ("closed", "removed"))

@@ -54,6 +54,13 @@ impl AccessRule {
         !self.is_personal() && (was_own || created_ms >= self.since_ms)
     }
 
+    /// The time from which it may see the changes below its root, or 0 if its identity has the whole tree.
+    /// Earlier ones may be a previous tenant's.
+    pub fn sees_changes_since_ms(&self) -> u64 {
+        let identity_root = self.mount_root.unwrap_or_else(|| self.root());
+        if identity_root == InodeNo::ROOT { 0 } else { self.since_ms }
+    }
+
     /// The root that a query runs below. A root that the user has chosen must not make more versions visible.
     pub fn root_of(&self, query: &Query) -> InodeNo {
         match (&query.op, self.mount_root) {

@@ -190,6 +190,7 @@ impl Watcher {
         let kv = self.caller.term.leader.kv();
         let mut viewer = Viewer::new(&*kv, rule.root(), &cred)?;
         viewer.top = rule.mount_root;
+        viewer.since_ms = rule.sees_changes_since_ms();
 
         // In this order, so that the changes before a directory's removal are sent before the stream ends.
         let access = self.feed.check_access(&mut viewer)?;

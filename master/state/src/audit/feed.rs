@@ -31,6 +31,8 @@ pub struct Feed {
     position: WatchPosition,
     /// The first record that was written after it began.
     first_live: u64,
+    /// The position is past the records from before this time.
+    since_ms: u64,
 }
 
 /// A name that the caller sees.
@@ -74,7 +76,7 @@ impl Feed {
             None => end,
         };
 
-        let feed = Self { dir, path, position, first_live: end.record };
+        let feed = Self { dir, path, position, first_live: end.record, since_ms: 0 };
         let page = feed.page(events);
         Ok(Ok((feed, page)))
     }
@@ -96,8 +98,12 @@ impl Feed {
 
     /// Examines a bounded number of further records.
     pub fn advance(&mut self, kv: &dyn Kv, viewer: &mut Viewer<'_>) -> io::Result<WatchPage> {
-        let log = read::page(kv, read::block_of(kv, self.position.record)?)?;
         let mut events = Vec::new();
+        if self.skip_before(kv, viewer.since_ms)? {
+            events.push(missed(self.position));
+        }
+
+        let log = read::page(kv, read::block_of(kv, self.position.record)?)?;
         let mut work = Work::default();
 
         let first_kept = log.state.unwrap_or_default().first;
@@ -133,6 +139,23 @@ impl Feed {
         }
 
         Ok(self.page(events))
+    }
+
+    /// Passes over the records from before a time, and returns whether there were any. The time changes
+    /// during a watch if its identity gets another root.
+    fn skip_before(&mut self, kv: &dyn Kv, since_ms: u64) -> io::Result<bool> {
+        if since_ms == self.since_ms {
+            return Ok(false);
+        }
+
+        let first = read::first_since(kv, since_ms)?;
+        let is_behind = self.position.record < first;
+        if is_behind {
+            self.position = position_at(kv, first)?;
+        }
+
+        self.since_ms = since_ms;
+        Ok(is_behind)
     }
 
     fn page(&self, events: Vec<WatchEvent>) -> WatchPage {

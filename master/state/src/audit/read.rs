@@ -70,6 +70,19 @@ pub fn seek(kv: &dyn Kv, time_ms: u64) -> io::Result<u64> {
     bisect(&tx, first, next, time_ms)
 }
 
+/// The first record that was written at or after a time, or else the end of the log.
+pub(super) fn first_since(kv: &dyn Kv, time_ms: u64) -> io::Result<u64> {
+    // This number may lie inside the last earlier block.
+    let from = seek(kv, time_ms)?;
+    let end = state(kv)?.next;
+    if from >= end {
+        return Ok(end);
+    }
+
+    let found = Tx::new(kv).collect(&(key(from), key(end)), 1, |key, _| number(key, 0))?.pop();
+    Ok(found.unwrap_or(end))
+}
+
 fn bisect(tx: &Tx<'_>, mut low: u64, mut high: u64, time_ms: u64) -> io::Result<u64> {
     // The retention job usually needs only the oldest block.
     let mut middle = low;

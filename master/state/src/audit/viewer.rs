@@ -23,6 +23,8 @@ pub struct Viewer<'k> {
     cred: &'k Cred,
     /// The root of the identity, if the caller has chosen its own below that.
     pub top: Option<InodeNo>,
+    /// It sees no change from before this time.
+    pub since_ms: u64,
     /// The record at hand is from before the watch began, so the present rights say nothing about it.
     pub(super) is_replay: bool,
     /// It has hidden a name for lack of a record of its rights.
@@ -51,6 +53,7 @@ impl<'k> Viewer<'k> {
             former_roots,
             cred,
             top: None,
+            since_ms: 0,
             is_replay: false,
             is_unsure: false,
         })

@@ -122,6 +122,30 @@ fn a_place_has_the_rights_of_its_moment_within_a_batch() {
 }
 
 #[test]
+fn changes_from_before_a_viewers_time_are_one_gap_even_for_a_running_watch() {
+    use v1::watch_event::Kind::{Create, Missed};
+
+    let w = world_at(FeatureLevel::V8);
+    let cred = root();
+    let mut viewer = Viewer::new(&w.kv, InodeNo::ROOT, &cred).unwrap();
+    let (mut feed, _) =
+        Feed::begin(&w.kv, &mut viewer, InodeNo::ROOT, bytes::Bytes::new(), None).unwrap().unwrap();
+
+    // These share a block.
+    let commands = vec![create(&w, "a"), create(&w, "b"), create(&w, "c")];
+    w.kv.apply(&apply(&w.kv, &v1::Batch { version: BATCH_VERSION, commands }).unwrap().0).unwrap();
+    let since_ms = w.now().millis();
+    body(w.run(create(&w, "own"))).unwrap();
+
+    let mut viewer = Viewer::new(&w.kv, InodeNo::ROOT, &cred).unwrap();
+    viewer.since_ms = since_ms;
+    let events = feed.advance(&w.kv, &mut viewer).unwrap().events;
+    assert_eq!(events.iter().map(v1::WatchEvent::kind).collect::<Vec<_>>(), [Missed, Create]);
+    assert_eq!(events[1].path, "own");
+    assert!(feed.advance(&w.kv, &mut viewer).unwrap().events.is_empty());
+}
+
+#[test]
 fn an_acl_that_is_too_long_to_record_counts_only_for_a_running_watch() {
     const NO_ID: u32 = u32::MAX;
     let w = world_at(FeatureLevel::V8);
