@@ -9,12 +9,13 @@
 
 use crate::mount_ioctl::AccessReply;
 use crate::{Client, ClientConfig};
+use async_trait::async_trait;
 use dfs_admin::Policy;
 use dfs_env::Env;
 use dfs_proto::v1::{ErrorCode, PersonalRequest};
 use dfs_proto::{FsError, FsResult};
 use dfs_transport::tls::credential::PrivateKey;
-use dfs_transport::tls::{Credential, MutualTls, Subject};
+use dfs_transport::tls::{Credential, Issuer, MutualTls, Subject};
 use std::ffi::OsString;
 use std::io;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -55,8 +56,8 @@ impl PersonalAccess {
         let Some(personal) = reply.personal else { return Ok(Self { env, config, is_required: false }) };
 
         let credential = Credential::new(personal.certificates.unwrap_or_default(), key)?;
-        let tls = MutualTls::new(&env, credential, None)?;
-        tokio::spawn(keep_renewed(env.clone(), tls.clone(), dir.to_owned()));
+        let tls = MutualTls::new(&env, credential, None)?.with_issuer(Mount { dir: dir.to_owned() });
+        tokio::spawn(keep_renewed(tls.clone()));
         Ok(Self { env: tls.into_env(env), config, is_required: personal.is_required })
     }
 }
@@ -81,30 +82,35 @@ async fn ask(dir: &Path, key: &PrivateKey) -> io::Result<AccessReply> {
     }
 }
 
-/// It holds no descriptor meanwhile, which would keep the mount busy.
-async fn keep_renewed(env: Env, tls: MutualTls, dir: PathBuf) {
+async fn keep_renewed(tls: MutualTls) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        if tls.credential().subject.is_due(env.clock.system_ms())
-            && let Err(error) = renew(&tls, &dir).await
-        {
+        if let Err(error) = tls.reissue_if_due().await {
             tracing::warn!(%error, "cannot renew the personal credential");
         }
     }
 }
 
-async fn renew(tls: &MutualTls, dir: &Path) -> io::Result<()> {
-    let Credential { subject, key, .. } = tls.credential();
-    let reply = ask(dir, &key).await?;
-    let issued = reply.personal.and_then(|personal| personal.certificates);
-    let renewed = Credential::new(issued.unwrap_or_default(), key)?;
+/// The mount that holds a directory. It keeps no descriptor, which would make the mount busy.
+struct Mount {
+    dir: PathBuf,
+}
 
-    // With another root, the paths of a running command would lead elsewhere.
-    let place = |subject: &Subject| (subject.id, subject.personal.as_ref().map(|personal| personal.root));
-    if place(&renewed.subject) != place(&subject) {
-        return Err(io::Error::other(format!("{} is another directory now", dir.display())));
+#[async_trait]
+impl Issuer for Mount {
+    async fn reissue(&self, current: Credential) -> io::Result<Credential> {
+        let Credential { subject, key, .. } = current;
+        let reply = ask(&self.dir, &key).await?;
+        let issued = reply.personal.and_then(|personal| personal.certificates);
+        let renewed = Credential::new(issued.unwrap_or_default(), key)?;
+
+        // With another root, the paths of a running command would lead elsewhere.
+        let place = |subject: &Subject| (subject.id, subject.personal.as_ref().map(|personal| personal.root));
+        if place(&renewed.subject) != place(&subject) {
+            return Err(io::Error::other(format!("{} is another directory now", self.dir.display())));
+        }
+        Ok(renewed)
     }
-    tls.replace(renewed)
 }
 
 impl Client {

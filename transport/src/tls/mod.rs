@@ -38,6 +38,7 @@ macro_rules! write_when_open {
 pub mod authority;
 pub mod credential;
 pub mod expired;
+mod issuer;
 pub mod known_masters;
 mod listener;
 mod mutual;
@@ -48,6 +49,7 @@ mod verify;
 
 pub use credential::Credential;
 pub use dfs_env::peer::{Identified, PeerIdentity, Personal, Subject};
+pub use issuer::Issuer;
 pub use mutual::MutualTls;
 
 use async_trait::async_trait;

@@ -3,7 +3,7 @@
 
 use super::listener::Authenticating;
 use super::verify::{self, KeyPossession};
-use super::{Credential, NAME};
+use super::{Credential, Issuer, NAME};
 use async_trait::async_trait;
 use dfs_env::bucket::ObjectStore;
 use dfs_env::{Clock, Env, Listener, Net, Stream};
@@ -15,7 +15,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 use tokio_rustls::rustls::client::{Resumption, WantsClientCert};
 use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName};
@@ -35,6 +35,8 @@ pub struct MutualTls {
     pub(super) file: Option<PathBuf>,
     /// The file has the credential in use.
     pub(super) is_stored: Arc<AtomicBool>,
+    /// Renews the credential in place of the leader. A renewal holds the lock.
+    pub(super) issuer: Option<Arc<Mutex<dyn Issuer>>>,
     /// Peers without a certificate are served, and also those without TLS.
     pub(super) allows_anonymous: bool,
     pub(super) allows_plaintext: bool,
@@ -122,6 +124,7 @@ impl MutualTls {
             keys,
             file,
             is_stored: Arc::new(AtomicBool::new(true)),
+            issuer: None,
             allows_anonymous: false,
             allows_plaintext: false,
             on_refusal: Arc::default(),
@@ -174,6 +177,8 @@ impl MutualTls {
     }
 
     async fn dial_role(&self, address: &str, roles: &[Role]) -> io::Result<Box<dyn Stream>> {
+        self.reissue_before_dial().await?;
+
         let keys = Arc::clone(&self.keys.borrow());
         let (stream, chain) = match handshake(&keys.connector, self.net.dial(address).await?).await {
             Err(_) if self.allows_plaintext => return self.net.dial(address).await,
