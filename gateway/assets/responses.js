@@ -53,6 +53,7 @@
  * @property {number} steps
  * @property {number} time
  * @property {number | null} uid
+ * @property {string | null} user
  */
 
 /**
@@ -460,11 +461,13 @@
  * @property {number | null} created
  * @property {string | null} erasure
  * @property {number} gid
+ * @property {string | null} group
  * @property {number} min_replicas
  * @property {string} mode
  * @property {number | null} modified
  * @property {number} replicas
  * @property {number} uid
+ * @property {string | null} user
  * @property {number} versions
  */
 

@@ -83,6 +83,7 @@ export async function details(entry) {
   };
 
   const { octal, groups } = modeEditor(known.mode, dir);
+  const shown = { uid: known.user ?? known.uid, gid: known.group ?? known.gid, mode: known.mode };
   const id = { required: true, title: "A number or a name" };
   const content = [
     facts,
@@ -90,8 +91,8 @@ export async function details(entry) {
     h(
       "fieldset.thirds",
       { disabled: !known.changeable, "aria-label": "Permissions" },
-      field("User id", "uid", { ...id, value: known.uid }),
-      field("Group id", "gid", { ...id, value: known.gid }),
+      field("User", "uid", { ...id, value: shown.uid }),
+      field("Group", "gid", { ...id, value: shown.gid }),
       octal,
       groups,
     ),
@@ -102,7 +103,7 @@ export async function details(entry) {
 
   return dialog(entry.name, content, "Save", async (fields) => {
     const changed = (/** @type {"uid" | "gid" | "mode"} */ name) =>
-      fields[name] !== String(known[name]) && fields[name];
+      fields[name] !== String(shown[name]) && fields[name];
     await post("permissions", { path, uid: changed("uid"), gid: changed("gid"), mode: changed("mode") });
     notify("Saved.");
   });

@@ -14,7 +14,7 @@ const PAGE = 50;
 const row = (record) => [
   h("span", { title: `Record ${record.number}` }, time(record.time)),
   h("span", { title: record.address }, record.identity || record.address),
-  record.uid,
+  record.uid !== null && h("span", { title: `uid ${record.uid}` }, record.user ?? record.uid),
   h(
     "span",
     {},
@@ -57,7 +57,7 @@ function results({ records, total, offset, older, newer, recording }, filters, s
       "",
       h("div.row", {}, h("h2", {}, title), turn("Newer", newer), turn("Older", older), download),
       table(
-        [["Time", "faint"], "Identity", ["UID", "right"], "Operation", ["Subject", "wide"]],
+        [["Time", "faint"], "Identity", "User", "Operation", ["Subject", "wide"]],
         records.map(row),
         "No event matches.",
       ),

@@ -26,6 +26,7 @@ mod request;
 mod session;
 mod storage;
 mod user;
+mod user_database;
 
 pub use access::LinkPasswords;
 pub use actions::Actions;

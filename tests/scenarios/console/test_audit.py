@@ -121,6 +121,20 @@ def test_bad_parameters_are_named(admin):
         assert response.status == 400 and response.data.decode().startswith(name)
 
 
+def test_the_page_names_the_users_that_the_gateway_knows(site, home, page):
+    home.chmod(0o777)
+    (home / "named").mkdir()
+    site.dfs("sync", home)
+    stranger = User(site, f"stranger-{home.name}", "--user", "471100:471100")
+    assert stranger.api("POST", "mkdir", path=f"/{home.name}/numbered").status == 200
+
+    go(page, "Audit")
+    page.get_by_label("Path").fill(f"/{home.name}")
+    click(page, "Search")
+    for name, user in (("named", "root"), ("numbered", "471100")):
+        expect(page.get_by_role("row").filter(has_text=f"/{home.name}/{name}").get_by_title("uid ")).to_have_text(user)
+
+
 def test_the_page_turns_and_exports_text(site, home, page):
     site.dfs("snapshot", "create", f"/{home.name}", "=1+1")
     for name in [*map(str, range(55)), 'é",\n=1', HOSTILE]:

@@ -203,6 +203,20 @@ def test_previews_show_files_and_run_none(home, own):
         own.evaluate("location.assign('/api/content?path=/1.svg')")
 
 
+def test_details_name_the_owner_where_the_gateway_knows_it(home, page):
+    plant(home, "file")
+    os.chown(home / "file", 0, 471_100)
+    page.goto(f"/#files/{home.name}")
+    choose(page, "file", "Details")
+    expect(page.locator("[name=uid]")).to_have_value("root")
+    expect(page.locator("[name=gid]")).to_have_value("471100")
+
+    submit(page, "Save", uid="471100", gid="root")
+    choose(page, "file", "Details")
+    expect(page.locator("[name=uid]")).to_have_value("471100")
+    expect(page.locator("[name=gid]")).to_have_value("root")
+
+
 def test_permissions_and_policy_are_changed(home, page):
     plant(home, LONG)
     page.goto(f"/#files/{home.name}")

@@ -203,7 +203,7 @@ def test_a_user_copies_and_restores_from_a_snapshot_above_their_root(site, brows
 
     with open_page(browser, ann) as page:
         click(page, "Details")
-        expect(page.get_by_label("User id")).to_have_value("1001")
+        expect(page.locator("[name=uid]")).to_have_value(site.json("stat", f"/{homes.name}/ann")[0]["user"])
         submit(page, "Save", mode="0700")
         assert (homes / "ann").stat().st_mode == 0o40700
 

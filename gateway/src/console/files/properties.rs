@@ -3,11 +3,12 @@
 use crate::console::messages::{Form, Json, PathRequest, Reply, millis};
 use crate::console::request::{Value, request};
 use crate::console::user::User;
+use crate::console::user_database::look_up;
 use crate::files;
 use crate::http::{Failure, Field};
 use dfs_client::InodeNo;
 use dfs_client::users::accounts::{self, AccountError};
-use dfs_client::v1::SetAttr;
+use dfs_client::v1::{Attr, SetAttr};
 use dfs_proto::posix::credentials::PRIVILEGED;
 use hyper::StatusCode;
 use s3s::StdError;
@@ -20,6 +21,10 @@ const MODE_MAX: u32 = 0o7777;
 pub struct Properties {
     uid: u32,
     gid: u32,
+    /// The name of `uid` on the gateway's machine.
+    user: Option<String>,
+    /// The name of `gid` there.
+    group: Option<String>,
     /// In octal.
     mode: String,
     /// It has an access control list, and the group's bits limit the entries of that.
@@ -43,9 +48,15 @@ pub async fn describe(user: User, Form(request): Form<PathRequest>) -> Reply<Pro
     let attr = inode.attr();
     let is_read_only = user.tenant.delegation.identity.read_only || !InodeNo(attr.ino).is_live();
 
+    let Attr { uid, gid, .. } = *attr;
+    let owner = look_up(move || accounts::user_name(uid)).await;
+    let group = look_up(move || accounts::group_name(gid)).await;
+
     Ok(Json(Properties {
-        uid: attr.uid,
-        gid: attr.gid,
+        uid,
+        gid,
+        user: owner,
+        group,
         mode: format!("{:04o}", attr.mode),
         acl: attr.has_acl,
         created: millis(attr.btime),
@@ -82,7 +93,7 @@ async fn number_of(
     find: fn(&str) -> Result<u32, AccountError>,
 ) -> Result<Option<u32>, Failure> {
     let Some(Account(text)) = account else { return Ok(None) };
-    let found = tokio::task::spawn_blocking(move || find(&text)).await.expect("a lookup does not panic");
+    let found = look_up(move || find(&text)).await;
     found.map(Some).map_err(|error| Failure::bad_request(error.to_string()))
 }
 

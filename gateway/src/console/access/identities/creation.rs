@@ -8,6 +8,7 @@ use super::folder::{Folder, Report};
 use crate::console::messages::{Form, Json, Reply};
 use crate::console::request::{Seconds, request};
 use crate::console::user::User;
+use crate::console::user_database::look_up;
 use crate::http::{Failure, Field, explain};
 use crate::now_ms;
 use dfs_client::users::accounts;
@@ -117,7 +118,7 @@ async fn undo(failure: Failure, folder: &mut Folder, name: &str) -> Failure {
 
 pub async fn create(user: User, Form(request): Form<CreateRequest>) -> Reply<NewIdentity> {
     let admin = user.admin()?;
-    let (rule, lifetime_ms) = super::look_up(|| request.check()).await?;
+    let (rule, lifetime_ms) = look_up(|| request.check()).await?;
     let name = &rule.name;
 
     let mut others = admin.identities().await?;

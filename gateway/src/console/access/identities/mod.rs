@@ -14,6 +14,7 @@ use crate::config::Config;
 use crate::console::messages::{Form, Json, Reply, text};
 use crate::console::request::request;
 use crate::console::user::User;
+use crate::console::user_database::look_up;
 use crate::http::{Failure, Refusal};
 use crate::tenants::Caller;
 use axum::Extension;
@@ -52,11 +53,6 @@ pub struct Identity {
     mount_credential: bool,
     /// What its revocation would break. `/api/revoke` then needs `confirm`.
     warning: Option<&'static str>,
-}
-
-/// The user database may have to ask a server.
-async fn look_up<T: Send + 'static>(lookup: impl FnOnce() -> T + Send + 'static) -> T {
-    tokio::task::spawn_blocking(lookup).await.expect("a lookup does not panic")
 }
 
 /// The identities of nodes come last.

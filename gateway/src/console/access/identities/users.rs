@@ -1,9 +1,9 @@
 //! Adds a user, as `dfs user add` does.
 
-use super::look_up;
 use crate::console::messages::{Form, Json, Reply};
 use crate::console::request::{Size, request};
 use crate::console::user::User;
+use crate::console::user_database::look_up;
 use crate::http::{Failure, Field, explain};
 use crate::tenants::Caller;
 use axum::Extension;

@@ -7,15 +7,17 @@ mod scan;
 use crate::console::messages::{Form, Json, Reply, text};
 use crate::console::request::{Value, request};
 use crate::console::user::User;
+use crate::console::user_database::look_up;
 use crate::http::{self, Failure, Field, Response};
 use dfs_client::audit_events::Event;
+use dfs_client::users::accounts;
 use filter::{Filter, Scope};
 use hyper::header;
 use s3s::StdError;
 use scan::Scan;
 use schemars::JsonSchema;
 use serde::Serialize;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::ops::Range;
 
@@ -79,6 +81,8 @@ struct AuditRecord {
     time: u64,
     identity: String,
     uid: Option<u32>,
+    /// The name of `uid` on the gateway's machine.
+    user: Option<String>,
     address: String,
     op: String,
     path: String,
@@ -101,6 +105,7 @@ impl From<Event> for AuditRecord {
             time: event.time_ms,
             identity: actor.identity,
             uid: actor.uid,
+            user: None,
             address: actor.address,
             op: record.op,
             path: text(&record.path),
@@ -111,6 +116,18 @@ impl From<Event> for AuditRecord {
             steps: event.records,
         }
     }
+}
+
+/// Blocks, once for each user.
+fn with_user_names(events: VecDeque<Event>) -> Vec<AuditRecord> {
+    let mut names = BTreeMap::new();
+    let mut records: Vec<_> = events.into_iter().map(AuditRecord::from).collect();
+    for record in &mut records {
+        if let Some(uid) = record.uid {
+            record.user.clone_from(names.entry(uid).or_insert_with(|| accounts::user_name(uid)));
+        }
+    }
+    records
 }
 
 pub async fn search(
@@ -147,14 +164,12 @@ pub async fn search(
 
     let cursor = |before| Cursor { range: scan.range.clone(), before }.to_string();
     let has_older = offset + page.len() < total;
-    Ok(Json(Audit {
-        total,
-        offset,
-        older: page.back().filter(|_| has_older).map(|oldest| cursor(oldest.number)),
-        newer: newer_page_end.map(cursor),
-        records: page.into_iter().map(AuditRecord::from).collect(),
-        recording: scan.is_recording,
-    }))
+    let older = if has_older { page.back().map(|oldest| cursor(oldest.number)) } else { None };
+    let newer = newer_page_end.map(cursor);
+    let recording = scan.is_recording;
+
+    let records = look_up(move || with_user_names(page)).await;
+    Ok(Json(Audit { total, offset, records, older, newer, recording }))
 }
 
 pub async fn export(
