@@ -4,6 +4,7 @@
 //! The simulator in `tests/sim/` supplies its own, so a whole cluster runs deterministically in one process
 //! from one seed. Sleeps and timeouts use `tokio::time`, which the simulator drives.
 
+pub mod accounts;
 pub mod allocator;
 pub mod bucket;
 pub mod clock;

@@ -2,7 +2,7 @@
 
 use crate::certificate::{Certificate, Unusable};
 use crate::http::proxy::TrustedProxies;
-use dfs_client::users::accounts::{self, AccountError};
+use dfs_client::users::accounts::{self, AccountError, NameOrNumber};
 use dfs_client::v1::Role;
 use dfs_client::{ClientConfig, Cred};
 use dfs_env::Env;
@@ -293,21 +293,12 @@ fn words<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Vec<String
     Ok(items.filter(|item| !item.is_empty()).map(str::to_owned).collect())
 }
 
-#[derive(serde::Deserialize)]
-#[serde(untagged, expecting = "expected a name or a number")]
-enum Account {
-    Number(u32),
-    Name(String),
-}
-
 fn account<'de, D: serde::Deserializer<'de>>(
     deserializer: D,
     look_up: fn(&str) -> Result<u32, AccountError>,
 ) -> Result<u32, D::Error> {
-    match serde::Deserialize::deserialize(deserializer)? {
-        Account::Number(id) => Ok(id),
-        Account::Name(name) => look_up(&name).map_err(serde::de::Error::custom),
-    }
+    let account: NameOrNumber = serde::Deserialize::deserialize(deserializer)?;
+    account.id(look_up).map_err(serde::de::Error::custom)
 }
 
 fn user<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error> {

@@ -8,6 +8,7 @@ use crate::raft::RaftConfig;
 use crate::storage::Storage;
 use crate::storage::state_store::StateEngine;
 use dfs_env::Env;
+use dfs_env::accounts::{self, AccountError, NameOrNumber};
 use dfs_env::settings::Overrides;
 use dfs_proto::access::{Authentication, CERTIFICATE_LIFETIME_S};
 use dfs_proto::address::{self, MASTER_PORT, with_default_port};
@@ -139,10 +140,8 @@ struct File {
     replicas: u32,
     #[serde(default = "chunk_size")]
     chunk_size: ByteSize,
-    #[serde(default)]
-    root_uid: u32,
-    #[serde(default)]
-    root_gid: u32,
+    root_uid: Option<NameOrNumber>,
+    root_gid: Option<NameOrNumber>,
     initial_level: Option<u32>,
     #[serde(default = "reserve")]
     reserve: ByteSize,
@@ -451,7 +450,27 @@ impl Config {
 }
 
 impl File {
+    /// The owner or the group of a new cluster's root directory.
+    fn root_id(
+        &self,
+        key: &str,
+        account: Option<&NameOrNumber>,
+        look_up: fn(&str) -> Result<u32, AccountError>,
+    ) -> Result<u32, ConfigError> {
+        let Some(account) = account else { return Ok(0) };
+
+        match account.id(look_up) {
+            Ok(id) => Ok(id),
+            // A removed user or an unreachable LDAP server must not keep an existing master from starting.
+            Err(_) if self.data.join("IDENTITY").exists() => Ok(0),
+            Err(error) => Err(ConfigError(format!("{key}: {error}"))),
+        }
+    }
+
     fn check(self, key: ClusterKey) -> Result<Config, ConfigError> {
+        let root_uid = self.root_id("root_uid", self.root_uid.as_ref(), accounts::uid)?;
+        let root_gid = self.root_id("root_gid", self.root_gid.as_ref(), accounts::gid)?;
+
         let mut peers = BTreeMap::new();
         for peer in self.peers {
             if peers.insert(peer.id, with_default_port(&peer.address, MASTER_PORT)).is_some() {
@@ -494,7 +513,7 @@ impl File {
             trust_clock: false,
             replicas: self.replicas,
             chunk_size: self.chunk_size.get(),
-            root_owner: (self.root_uid, self.root_gid),
+            root_owner: (root_uid, root_gid),
             initial_level,
             reserve_bytes: self.reserve.get(),
             state_cache_bytes: self.state_cache.get(),
@@ -617,6 +636,19 @@ mod tests {
     }
 
     #[test]
+    fn the_roots_owner_may_be_a_name_that_only_the_first_start_needs() {
+        let config = check(&format!("{LEAST}root_uid = 7\nroot_gid = \"root\"\n")).expect("valid");
+        assert_eq!(config.root_owner, (7, 0));
+
+        let data = tempfile::tempdir().expect("a directory");
+        let text = LEAST.replace("/d", &data.path().to_string_lossy()) + "root_uid = \"no such user\"\n";
+        assert!(check(&text).is_err());
+
+        std::fs::write(data.path().join("IDENTITY"), "").expect("written");
+        assert!(check(&text).is_ok());
+    }
+
+    #[test]
     fn every_mistake_has_its_one_line() {
         for (extra, expected) in [
             ("chunk_sise = 8\n", "m.toml:5: unknown field `chunk_sise`"),
@@ -632,6 +664,8 @@ mod tests {
             ("[[peers]]\nid = 2\naddress = \"b:1\"\n", "must list this master too (id = 1)"),
             ("[[peers]]\nid = 1\naddress = \"b:1\"\n", "but it is known by 127.0.0.1:7100"),
             ("join = true\n[[peers]]\nid = 1\naddress = \"127.0.0.1:7100\"\n", "exclude each other"),
+            ("root_uid = \"no such user\"\n", "root_uid: this machine has no user 'no such user'"),
+            ("root_gid = -1\n", "expected a name or a number"),
             ("id = 2\n", "duplicate key"),
             ("replicas = \"three\"\n", "invalid type"),
             ("root_squash = [\"10.0.0.0/33\"]\n", "m.toml:5: invalid IP address syntax"),

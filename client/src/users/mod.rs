@@ -7,11 +7,11 @@
 //! the identity, in this order. Each step recognises its own result, so a repeat completes an interrupted
 //! call. A lock on the root directory keeps two calls from choosing the same number.
 
-pub mod accounts;
 mod directories;
 mod error;
 mod plan;
 
+pub use dfs_env::accounts;
 pub use directories::{HOME_MODE, Kept, reason_to_keep};
 pub use error::UserError;
 

@@ -24,6 +24,29 @@ pub enum AccountError {
     Database(#[from] Errno),
 }
 
+/// A user or a group in a settings file.
+#[derive(Debug, serde::Deserialize)]
+#[serde(untagged, expecting = "expected a name or a number")]
+pub enum NameOrNumber {
+    /// It needs no lookup.
+    Number(u32),
+    /// On this machine.
+    Name(String),
+}
+
+impl NameOrNumber {
+    /// `look_up` is [`uid`] or [`gid`].
+    ///
+    /// # Errors
+    /// Those of `look_up`.
+    pub fn id(&self, look_up: fn(&str) -> Result<u32, AccountError>) -> Result<u32, AccountError> {
+        match self {
+            Self::Number(id) => Ok(*id),
+            Self::Name(name) => look_up(name),
+        }
+    }
+}
+
 /// Some sources report a missing entry as an error.
 fn entry<T>(found: nix::Result<Option<T>>) -> Result<Option<T>, AccountError> {
     match found {
