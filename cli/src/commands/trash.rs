@@ -2,16 +2,18 @@
 
 use super::undo;
 use crate::context::Context;
+use crate::current_dir::CWD_VARIABLE;
 use crate::error::{About, CliError};
 use crate::file_access::{Last, Remote, SYMLINKS_MAX, components, join, missing};
 use crate::output::table;
 use crate::typed_path::{Needs, normalized};
-use crate::{Result, format, json};
+use crate::{Result, format, json, mount_table};
 use dfs_client::history::{History, Selection, TrashListing};
 use dfs_client::v1::{Kind, TrashEntry};
 use dfs_client::{ErrorCode, FsError, InodeNo};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
 
 /// The entries that are printed or purged at a time.
 const PAGE: usize = 4096;
@@ -95,6 +97,62 @@ async fn trash_path(remote: &Remote, absolute: &[u8], typed: &[u8]) -> Result<Ve
     Ok(components(&path).iter().fold(Vec::new(), |path, name| join(&path, name)))
 }
 
+/// The path in the trash that the user means, by the rules of `typed_path.rs`. A path also makes sense in the
+/// cluster if only the trash has something there.
+async fn meant_path(remote: &Remote, typed: &[u8], is_purge: bool) -> Result<Vec<u8>> {
+    let is_absolute = typed.starts_with(b"/");
+    if is_absolute && components(typed).is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let prefers_cluster = !remote.is_personal && is_in_mount_beside_shell(typed);
+    if prefers_cluster && let Some(literal) = literal_with_entries(remote, typed).await? {
+        return Ok(literal);
+    }
+
+    let absolute = remote.absolute_as(typed, Needs::FormerEntry, Last::Keep).await?;
+    let path = trash_path(remote, &absolute, typed).await?;
+    let is_translated = is_absolute && absolute != typed;
+    if prefers_cluster || !is_translated {
+        return Ok(path);
+    }
+
+    // Users type a mount's paths all the time, so only a purge asks the trash about a removed first name.
+    if remote.is_personal && !is_purge && !has_first_name(remote, typed).await {
+        return Ok(path);
+    }
+
+    match literal_with_entries(remote, typed).await? {
+        Some(literal) if literal != path => Err(CliError::Usage(format!(
+            "'{}' is ambiguous: give {} for the mount's file, or set {CWD_VARIABLE}=/ for that path of \
+             the trash",
+            format::name(typed),
+            format::name(&normalized(&path))
+        ))),
+        _ => Ok(path),
+    }
+}
+
+/// Whether a path is in a mount of dfs that the shell is not in.
+fn is_in_mount_beside_shell(typed: &[u8]) -> bool {
+    let Some(point) = mount_table::dfs_mount_of(Path::new(OsStr::from_bytes(typed))) else { return false };
+    let shells_mount = std::env::current_dir().ok().and_then(|dir| mount_table::dfs_mount_of(&dir));
+    shells_mount != Some(point)
+}
+
+/// Whether the session's root has the first name of an absolute path.
+async fn has_first_name(remote: &Remote, typed: &[u8]) -> bool {
+    let Some(name) = components(typed).pop_front() else { return false };
+    remote.number_at(&join(b"/", &name)).await.is_some()
+}
+
+/// An absolute path read as one of the cluster, if the user has entries there.
+async fn literal_with_entries(remote: &Remote, typed: &[u8]) -> Result<Option<Vec<u8>>> {
+    let Ok(literal) = trash_path(remote, typed, typed).await else { return Ok(None) };
+    let entries = remote.history().list_trash(&literal).read(1).await.about(format::name(typed))?;
+    Ok(if entries.is_empty() { None } else { Some(literal) })
+}
+
 pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result {
     let path = match &command {
         Command::Ls { path, .. } | Command::Restore { path, .. } | Command::Empty { path: Some(path) } => {
@@ -104,17 +162,7 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
     };
     let history = remote.history();
     let shown = format::name(path.as_bytes());
-    let typed = path.as_bytes();
-
-    // An absolute path also has a meaning in the cluster if only the trash has something there.
-    let literal = if typed.starts_with(b"/") { trash_path(remote, typed, typed).await.ok() } else { None };
-    let mut path = literal.clone().unwrap_or_default();
-    let is_literal = literal.is_some()
-        && (path.is_empty() || !history.list_trash(&path).read(1).await.about(&shown)?.is_empty());
-    if !is_literal {
-        let absolute = remote.absolute_as(typed, Needs::FormerEntry, Last::Keep).await?;
-        path = trash_path(remote, &absolute, typed).await?;
-    }
+    let path = meant_path(remote, path.as_bytes(), matches!(command, Command::Empty { .. })).await?;
 
     match command {
         Command::Ls { trees, limit, after, .. } => {

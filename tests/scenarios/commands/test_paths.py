@@ -190,3 +190,18 @@ def test_a_path_in_the_trash_may_lead_upwards(cluster, top, dfs):
     cluster.refused(1, "No such file", "trash", "empty", "/missing/..")
     dfs("trash", "restore", "../gone", **inside)
     assert dfs("cat", "/source/gone") == "gone"
+
+
+def test_a_path_of_both_the_shells_mount_and_the_trash_is_refused(cluster, top, dfs):
+    dfs("set", "--trash", "1d", "/")
+    twin = top / top.relative_to("/")
+    for tree in (top, twin):
+        (tree / "old").mkdir(parents=True)
+    (top / "old").rmdir()
+
+    for removed in (twin / "old", twin):
+        removed.rmdir()
+        cluster.refused(2, "is ambiguous", "trash", "empty", top / "old", cwd=top)
+
+    dfs("trash", "empty", top / "old")
+    assert [entry["path"] for entry in cluster.json("trash", "ls")] == ["/old", str(top)]

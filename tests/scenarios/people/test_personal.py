@@ -240,6 +240,25 @@ def test_a_bind_mount_gives_only_its_directory_and_a_read_only_one_no_changes(si
     assert sorted(os.listdir(home / "project")) == ["b", "c", "raw"]
 
 
+def test_a_mounts_path_never_stands_for_the_same_path_in_the_trash(site):
+    home = make_home(site, "twin/ann", ANN)
+    Person(site, ANN).shell(f"cd {home}; mkdir -p old mnt/old; rmdir old mnt/old")
+    site.dfs("sync", site.top)
+    ann = Person(site, ANN, wrapper=in_sandbox(site, f"mount --bind {home} /mnt"))
+
+    for command in ("empty", "restore", "ls"):
+        ann.refused("is ambiguous: give /old ", "trash", command, "/mnt/old", status=2)
+    ann.refused("leads out of", "trash", "empty", "/mnt/..", status=2)
+    assert ann.trash() == ["/mnt/old", "/old"]
+
+    ann.dfs("trash", "empty", "/mnt/mnt/old")
+    assert ann.trash("/mnt/old") == ["/old"]
+
+    ann.dfs("rm", "-r", "/mnt/mnt")
+    ann.refused("is ambiguous: give / ", "trash", "empty", "/mnt", status=2)
+    assert ann.trash() == ["/mnt", "/old"]
+
+
 def test_a_directory_that_another_mount_covers_stays_hidden(site):
     home = make_home(site, "covered/ann", ANN)
     hidden = site.top / "covered/hidden"
