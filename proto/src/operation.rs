@@ -441,6 +441,11 @@ impl system::Op {
             }
             Self::DormancyStep(_) => (Cost::ManyRows, feature(FeatureLevel::V7, "a dormant session")),
             Self::AuditStep(_) => (Cost::ManyRows, Some(AUDIT)),
+            Self::TreeStep(v1::TreeStep { op: Some(v1::tree_step::Op::IndexTrash(step)) })
+                if step.notes_paths =>
+            {
+                (Cost::ManyRows, feature(FeatureLevel::V8, "the paths in the trash index"))
+            }
             Self::TreeStep(v1::TreeStep { op: Some(v1::tree_step::Op::IndexTrash(_)) }) => {
                 (Cost::ManyRows, feature(FeatureLevel::V7, "the trash index"))
             }

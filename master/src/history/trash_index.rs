@@ -5,6 +5,7 @@ use crate::leader::LeaderResult;
 use crate::leader::job::{PeriodicJob, Progress, Total};
 use crate::namespace::state::Namespace;
 use crate::state::history::trash::index;
+use dfs_proto::FeatureLevel;
 use dfs_proto::v1::{self, tree_step};
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +30,8 @@ impl PeriodicJob for TrashIndexer {
                 return Ok(());
             }
 
-            propose_step(&self.0, tree_step::Op::IndexTrash(v1::IndexTrash {})).await?;
+            let notes_paths = self.0.leader.master.level()? >= FeatureLevel::V8;
+            propose_step(&self.0, tree_step::Op::IndexTrash(v1::IndexTrash { notes_paths })).await?;
             STEPS.add(1);
         }
     }

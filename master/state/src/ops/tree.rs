@@ -58,7 +58,7 @@ pub fn step(s: &mut ApplyContext<'_>, step: &v1::TreeStep) -> OpResult<TreeRepor
         Some(tree_step::Op::CountUsage(op)) => usage::recount::step(s, *op)?,
         Some(tree_step::Op::ReviewCharges(op)) => accounting::review_charges(s, op)?,
         Some(tree_step::Op::ReleaseHistory(_)) => release::step(s)?,
-        Some(tree_step::Op::IndexTrash(_)) => history::trash::index::step(s)?,
+        Some(tree_step::Op::IndexTrash(op)) => history::trash::index::step(s, op.notes_paths)?,
         Some(tree_step::Op::ExpireHandovers(op)) => handovers::expire(s, *op)?,
         Some(tree_step::Op::Adopt(op)) => adoption::step(s, op)?,
         Some(tree_step::Op::PlaceVersions(_)) => placement::step(s)?,

@@ -4,6 +4,10 @@
 //! removal only sets its bit under `Subject::ALL`. A background step later adds whole blocks to the other
 //! subjects, so that the entries of a directory share the rows of its ancestors. A search reads every entry
 //! of the few blocks that are newer than that.
+//!
+//! A confined session gives paths from its root, which may have had other paths before. So the step also
+//! notes in each directory's row since which block its entries agree on its path. Only older ones need a
+//! search of the whole directory.
 
 use super::read_row;
 use crate::context::ApplyContext;
@@ -13,7 +17,7 @@ use crate::kv::Tx;
 use crate::rows::{corrupt, number};
 use dfs_proto::InodeNo;
 use dfs_proto::posix::dir_cookie;
-use dfs_proto::v1::{TrashIndex, TrashKey, TrashRow, TreeState};
+use dfs_proto::v1::{DirectoryRow, TrashIndex, TrashKey, TrashRow, TreeState};
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
@@ -25,6 +29,7 @@ const STEP_BLOCKS: u64 = 4;
 pub(crate) const PAGE: usize = if cfg!(test) { 3 } else { 256 };
 /// The levels of a path that are indexed.
 const DEPTH_MAX: usize = if cfg!(test) { 3 } else { 32 };
+pub(crate) const ALL_BLOCKS: Range<u64> = 0..u64::MAX;
 
 /// What entries are indexed by. A search may also return entries of other subjects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,6 +63,25 @@ impl Subject {
     fn key(self, block: u64, retention_s: u64) -> Vec<u8> {
         keys::key(tag::TRASH_INDEX, &[self.0, block, retention_s], &[])
     }
+}
+
+/// What to search for the entries at and below the path `top`, which starts in `dir`. `dir_path`: where that
+/// is now.
+pub(crate) fn subjects_below(
+    hash_key: &[u8; 16],
+    (dir, row): (InodeNo, &DirectoryRow),
+    dir_path: &[u8],
+    top: &[u8],
+) -> Vec<(Subject, Range<u64>)> {
+    let has_kept_path = row.trash_path != 0 && Subject(row.trash_path) == Subject::path(hash_key, dir_path);
+    if top.is_empty() || !has_kept_path {
+        return vec![(Subject::directory(dir), ALL_BLOCKS)];
+    }
+
+    vec![
+        (Subject::directory(dir), 0..row.trash_path_block),
+        (Subject::path(hash_key, &[dir_path, top].concat()), row.trash_path_block..u64::MAX),
+    ]
 }
 
 pub(crate) fn read_bitmap(key: &[u8], value: &[u8]) -> io::Result<u64> {
@@ -145,7 +169,7 @@ pub fn is_behind(tree: &TreeState) -> bool {
 }
 
 /// Adds a page of the entries that are older than the index, or else indexes the next complete blocks.
-pub(crate) fn step(s: &mut ApplyContext<'_>) -> io::Result<()> {
+pub(crate) fn step(s: &mut ApplyContext<'_>, notes_paths: bool) -> io::Result<()> {
     let new = TrashIndex { missing_from: Some(TrashKey::default()), indexed_blocks: 0 };
     let mut index = s.tree().trash_index.unwrap_or(new);
 
@@ -155,9 +179,13 @@ pub(crate) fn step(s: &mut ApplyContext<'_>) -> io::Result<()> {
         page
     } else {
         let numbers = index.indexed_blocks * BLOCK..s.tree().last_trash / BLOCK * BLOCK;
-        let search = Search { tx: &s.tx, index, subjects: &[Subject::ALL], newest_first: false };
+        let search =
+            Search { tx: &s.tx, index, subjects: &[(Subject::ALL, ALL_BLOCKS)], newest_first: false };
         let (page, rest) = search.page(numbers)?;
         index.indexed_blocks = rest.start / BLOCK;
+        if notes_paths {
+            note_paths(s, &page)?;
+        }
         page
     };
 
@@ -167,6 +195,28 @@ pub(crate) fn step(s: &mut ApplyContext<'_>) -> io::Result<()> {
     }
     s.tree().trash_index = Some(index);
     bits.set(&mut s.tx)
+}
+
+/// Notes the paths that the next entries, oldest first, record for their directories. A directory that is too
+/// deep for that has its entries under `Subject::DEEP`.
+fn note_paths(s: &mut ApplyContext<'_>, entries: &[(TrashKey, TrashRow)]) -> io::Result<()> {
+    let hash_key = s.hash_key;
+    for (key, entry) in entries {
+        let below_root = entry.ancestors.iter().take(DEPTH_MAX).skip(1);
+        for (dir, path) in below_root.zip(Subject::prefixes(&hash_key, &entry.path)) {
+            let known = s.directories.get(&s.tx, InodeNo(*dir))?;
+            let is_removed = known.parent == keys::NO_PARENT.get();
+            if is_removed || known.trash_path == path.0 {
+                continue;
+            }
+
+            // The earlier entries of this block may have another path.
+            let row = s.directories.get_mut(&s.tx, InodeNo(*dir))?;
+            row.trash_path = path.0;
+            row.trash_path_block = key.number / BLOCK + 1;
+        }
+    }
+    Ok(())
 }
 
 /// Computes one row again from the entries of its block.
@@ -193,7 +243,8 @@ type Entries = Vec<(TrashKey, TrashRow)>;
 pub(crate) struct Search<'s> {
     pub tx: &'s Tx<'s>,
     pub index: TrashIndex,
-    pub subjects: &'s [Subject],
+    /// Each with the blocks in which to look for it.
+    pub subjects: &'s [(Subject, Range<u64>)],
     pub newest_first: bool,
 }
 
@@ -229,11 +280,11 @@ impl Search<'_> {
         let indexed = blocks.start..blocks.end.min(self.index.indexed_blocks);
         let newer = blocks.start.max(self.index.indexed_blocks)..blocks.end;
         let deep =
-            self.subjects.iter().any(|one| one.is_directory()).then(|| (Subject::DEEP, indexed.clone()));
+            self.subjects.iter().any(|(one, _)| one.is_directory()).then(|| (Subject::DEEP, indexed.clone()));
 
         self.subjects
             .iter()
-            .map(|subject| (*subject, indexed.clone()))
+            .map(|(subject, own)| (*subject, indexed.start.max(own.start)..indexed.end.min(own.end)))
             .chain([(Subject::ALL, newer)])
             .chain(deep)
             .filter(|(_, blocks)| !blocks.is_empty())

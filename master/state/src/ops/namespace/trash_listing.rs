@@ -3,11 +3,12 @@
 use crate::access::trash_viewer::Viewer;
 use crate::access::{former_roots, removed_paths};
 use crate::history::keys::trash;
-use crate::history::trash::index::{self, PAGE, Search, Subject};
+use crate::history::trash::index::{self, ALL_BLOCKS, PAGE, Search, Subject};
 use crate::history::trash::{path_below, read_row};
 use crate::keys::{self, tag};
 use crate::kv::Tx;
 use crate::ops::restore::losses;
+use crate::usage::Directories;
 use bytes::Bytes;
 use dfs_proto::InodeNo;
 use dfs_proto::tree::{InodeClass, is_within};
@@ -16,6 +17,7 @@ use dfs_proto::v1::{self, Cred, TrashItem, TrashKey, TrashPage, TrashRow, TreeSt
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::io;
+use std::ops::Range;
 
 /// Names that no listing has preceded count as removed together if they are this close.
 const TOGETHER_MS: u64 = 1000;
@@ -49,14 +51,7 @@ impl Listing<'_> {
         options: v1::TrashQuery,
         cursor: Option<u64>,
     ) -> io::Result<TrashPage> {
-        // A subtree may have been renamed, so the paths of its entries are unknown.
-        let subjects = if self.base == InodeNo::ROOT {
-            vec![Subject::path(self.hash_key, &self.query.name)]
-        } else {
-            let former = former_roots::of(self.tx, self.base)?.into_iter().map(InodeNo);
-            former.chain([self.base]).map(Subject::directory).collect()
-        };
-
+        let subjects = self.subjects()?;
         let newest_first = options.newest_first;
         let mut numbers = options.after.saturating_add(1)..options.before.unwrap_or(u64::MAX);
         match cursor {
@@ -70,6 +65,23 @@ impl Listing<'_> {
         let cursor = if newest_first { rest.end } else { rest.start };
         let next = if rest.is_empty() { Bytes::new() } else { Bytes::copy_from_slice(&cursor.to_be_bytes()) };
         Ok(TrashPage { items: self.items(&entries)?, next, is_ordered: true })
+    }
+
+    fn subjects(&self) -> io::Result<Vec<(Subject, Range<u64>)>> {
+        let top = &self.query.name[..];
+        if self.base == InodeNo::ROOT {
+            return Ok(vec![(Subject::path(self.hash_key, top), ALL_BLOCKS)]);
+        }
+
+        let mut directories = Directories::default();
+        let chain = directories.chain(self.tx, self.base)?;
+        let names: Vec<&[u8]> = chain.iter().rev().map(|(_, row)| &row.name[..]).collect();
+        let base_path = names.join(&b'/');
+
+        let row = directories.get(self.tx, self.base)?;
+        let mut subjects = index::subjects_below(self.hash_key, (self.base, row), &base_path, top);
+        subjects.extend(row.former_roots.iter().map(|dir| (Subject::directory(InodeNo(*dir)), ALL_BLOCKS)));
+        Ok(subjects)
     }
 
     fn scan(&self) -> io::Result<TrashPage> {

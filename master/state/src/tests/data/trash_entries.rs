@@ -37,7 +37,7 @@ impl Trash {
 
     fn catch_up(&self) {
         while index::is_behind(&self.tree()) {
-            self.step(Step::IndexTrash(v1::IndexTrash {}));
+            self.step(Step::IndexTrash(v1::IndexTrash { notes_paths: true }));
         }
     }
 
@@ -63,6 +63,10 @@ impl Trash {
         let unlink = mutation::Op::Unlink(v1::Unlink { parent, name: "f".into(), ..Default::default() });
         body(self.0.run_as_of(version, self.0.command(&root(), unlink))).unwrap();
         ino
+    }
+
+    fn rename(&self, from: (u64, &str), to: (u64, &str)) {
+        self.0.rename(&root(), from, to, "").unwrap();
     }
 
     fn entries(&self) -> Vec<(TrashKey, TrashRow)> {
@@ -140,7 +144,7 @@ proptest! {
         for (step, at) in steps {
             match step {
                 0 => t.purge(at),
-                1 => t.step(Step::IndexTrash(v1::IndexTrash {})),
+                1 => t.step(Step::IndexTrash(v1::IndexTrash { notes_paths: true })),
                 _ => _ = t.discard(dirs[at], BATCH_VERSION),
             }
         }
@@ -158,6 +162,68 @@ proptest! {
             assert_eq!(t.list(&root(), ROOT, &"/d".repeat(depth), options).0, numbers);
         }
     }
+
+    #[test]
+    fn a_path_is_found_wherever_the_sessions_root_was(
+        steps in prop::collection::vec((0..6_u8, 0..4_usize), 0..80),
+    ) {
+        let t = Trash::new();
+        let outer = t.mkdir(ROOT, "a", 0o755);
+        let inner = t.mkdir(outer, "a", 0o755);
+        let places = [(ROOT, "b"), (ROOT, "c"), (outer, "b"), (inner, "b")];
+        let base = t.mkdir(ROOT, "b", 0o755);
+        let sub = t.mkdir(base, "sub", 0o755);
+
+        let mut place = places[0];
+        let mut wanted = Vec::new();
+        for (step, at) in steps {
+            match step {
+                0 => t.rename(std::mem::replace(&mut place, places[at]), places[at]),
+                1 => t.step(Step::IndexTrash(v1::IndexTrash { notes_paths: true })),
+                2 => _ = t.discard(sub, BATCH_VERSION),
+                _ => {
+                    t.discard(base, BATCH_VERSION);
+                    wanted.push(t.tree().last_trash);
+                }
+            }
+            assert_eq!(t.list(&root(), base, "/f", TrashQuery::default()).0, wanted);
+        }
+        t.0.check();
+    }
+}
+
+#[test]
+fn a_confined_listing_skips_the_other_paths_of_its_root() {
+    let t = Trash::new();
+    let home = t.mkdir(ROOT, "home", 0o755);
+    let small = t.mkdir(home, "small", 0o755);
+    let fill = || {
+        t.discard(small, BATCH_VERSION);
+        for _ in 0..60 {
+            t.discard(home, BATCH_VERSION);
+        }
+        t.catch_up();
+    };
+    let list = |after, newest_first| {
+        t.list(&root(), home, "/small/f", TrashQuery { after, newest_first, ..TrashQuery::default() })
+    };
+
+    fill();
+    let (numbers, pages) = list(0, false);
+    assert_eq!(numbers, [1]);
+    assert!(pages <= 4, "{pages} pages");
+
+    t.rename((ROOT, "home"), (ROOT, "moved"));
+    fill();
+    assert_eq!(list(0, true).0, [62, 1]);
+    let (numbers, pages) = list(61, false);
+    assert_eq!(numbers, [62]);
+    assert!(pages <= 4, "{pages} pages");
+
+    // A removed root has no row, and so no path.
+    t.0.unlink(&root(), home, "small", true).unwrap();
+    t.0.unlink(&root(), ROOT, "moved", true).unwrap();
+    assert_eq!(list(0, false).0, [1, 62]);
 }
 
 #[test]
