@@ -249,6 +249,23 @@ def test_pages_continue_each_other_across_retentions(cluster, app):
     assert listed(cluster, "/app/y") == paths[1::2]
 
 
+def test_the_entries_of_others_cost_a_user_few_requests(cluster, app):
+    others = [f"others/{number}" for number in range(2048)]
+    create(app, ["first", "last", *others])
+    for name in ("first", "last"):
+        os.chown(app / name, UNPRIVILEGED["user"], -1)
+    for name in ("first", *others, "last"):
+        (app / name).unlink()
+    cluster.dfs("ls", "/app", "/app/others")
+
+    queries = 'dfs_master_request_duration_seconds_count{op="query_tree"}'
+    before = cluster.metric("master-1", queries)
+    shown = cluster.dfs("trash", "ls", **UNPRIVILEGED).stdout
+    assert [line.split()[-1] for line in shown.splitlines()[1:]] == ["/app/first", "/app/last"]
+    # One request for each 256 entries would make nine. On a busy machine, the leader ends a page early.
+    assert 1 <= cluster.metric("master-1", queries) - before <= 4
+
+
 def test_a_user_does_not_take_the_place_of_a_shared_directory(cluster, app):
     create(app, ["shared/own", "shared/other"])
     app.chmod(0o777)

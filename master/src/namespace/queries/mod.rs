@@ -5,6 +5,7 @@ mod callbacks;
 pub mod compound;
 mod confirmation;
 mod holds;
+mod trash;
 
 pub use confirmation::{Confirmation, reserves_quota};
 
@@ -111,6 +112,10 @@ pub async fn read(link: Arc<SessionLink>, mut reads: Vec<Read>) -> Result<Done, 
 
         if read.op.lists_view() {
             waiting.push(list_view(Arc::clone(&link), read).boxed());
+            continue;
+        }
+        if let Some(tree) = trash::query_of(&read.op) {
+            waiting.push(trash::list(Arc::clone(&link), read, tree).boxed());
             continue;
         }
         if read.op.reads_store() && link.namespace.cold_reads.are_likely() {
