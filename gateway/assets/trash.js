@@ -107,9 +107,7 @@ function empty({ path, user }, newest) {
 async function fetchPage({ path, options: { search, tree } }, before) {
   if (search) return get("search-trash", { path, text: search, before });
   if (tree) return get("removed-folder", { path, tree: idsOf(tree).at(-1), before });
-
-  const { entries, total } = await get("trash", { path, trees: true, before });
-  return { entries, next: total > entries.length ? entries[entries.length - 1].id : null };
+  return get("trash-rows", { path, before });
 }
 
 /** @param {Route} route */
@@ -163,6 +161,8 @@ async function list(route) {
   const body = h("tbody");
   const table = tableAround(columns, body);
   const nothing = h("p.empty", {}, emptyText);
+  // The first pages may be empty.
+  const emptyButton = button("Empty the trash", () => first && empty(route, first));
 
   async function load() {
     const { entries, next } = await fetchPage(route, before);
@@ -173,19 +173,20 @@ async function list(route) {
     reached = { address, before };
 
     table.hidden = !first;
+    emptyButton.hidden = !first;
     nothing.hidden = Boolean(first) || hasMore;
     return hasMore;
   }
 
   do await load();
   while (hasMore && Number(before) > wanted && !route.signal.aborted);
-  return { first, nodes: [card("", table, nothing, hasMore && continuation(load)), ticks.toolbar] };
+  return { emptyButton, nodes: [card("", table, nothing, hasMore && continuation(load)), ticks.toolbar] };
 }
 
 /** @param {Route} route */
 export async function trash(route) {
   const { path, options, user } = route;
-  const { first, nodes } = await list(route);
+  const { emptyButton, nodes } = await list(route);
   const ids = options.tree ? idsOf(options.tree) : [];
   const optionsAbove = (/** @type {number} */ levels) => ({ tree: ids.slice(0, -levels).join("-") || false });
 
@@ -196,9 +197,7 @@ export async function trash(route) {
     else reload();
   }
 
-  const action = options.tree
-    ? button("Restore this folder", restoreFolder)
-    : first && button("Empty the trash", () => empty(route, first));
+  const action = options.tree ? button("Restore this folder", restoreFolder) : emptyButton;
   return h(
     "div.stack",
     {},

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from playwright.sync_api import expect
 
-from harness.basics import run, wait_for
+from harness.basics import fetch, run, wait_for
 from scenarios.gateway.site import HOSTILE, User
 
 from .access import download, share
@@ -31,6 +31,11 @@ def delete(user, path):
 
 def names(listing):
     return [entry["name"] for entry in listing["entries"]]
+
+
+def tree_queries():
+    metrics = "".join(fetch(url)[1] for url in os.environ["DFS_METRICS_URLS"].split(","))
+    return sum(map(int, re.findall(r'(?m)^dfs_master_request_duration_seconds_count\{op="query_tree"\} (\d+)', metrics)))
 
 
 def shown(page):
@@ -94,6 +99,25 @@ def test_a_removed_folder_has_only_what_went_with_it(site, home, user):
 
     assert ok(user, "POST", "purge-trash", **second) == {"purged": 4}
     assert sorted(names(ok(user, "GET", "trash", path="/"))) == ["/d", "/d/early", "/d/first", "/d/s", "/d/s/old"]
+
+
+def test_a_page_of_rows_reads_no_further_and_the_next_continues_it(site, home, user):
+    paths = [f"/{number}" for number in range(600)]
+    plant(home, *(path[1:] for path in paths))
+    for path in paths:
+        (home / path[1:]).unlink()
+    site.dfs("sync", site.top)
+    assert ok(user, "GET", "trash-rows", path="/none") == {"entries": [], "next": None}
+
+    before = tree_queries()
+    page = ok(user, "GET", "trash-rows", path="/")
+    assert tree_queries() - before == 1
+
+    listed = names(page)
+    while page["next"]:
+        page = ok(user, "GET", "trash-rows", path="/", before=page["next"])
+        listed += names(page)
+    assert listed == paths[::-1]
 
 
 def test_a_large_folder_shows_progress_and_no_action_runs_twice(site, home, user, own):

@@ -69,6 +69,32 @@ impl TrashListing {
         Ok(self.read_items(limit).await?.into_iter().filter_map(|item| item.entry).collect())
     }
 
+    /// The entries of the next `pages` responses of the leader, each of which takes a bounded time. There may
+    /// be none although more follow: see [`TrashListing::unread_before`].
+    ///
+    /// # Errors
+    /// As [`Client::query_tree`].
+    pub async fn read_pages(&mut self, pages: usize) -> FsResult<Vec<TrashEntry>> {
+        for _ in 0..pages {
+            self.fetch_next().await?;
+        }
+        Ok(self.fetched.drain(..).filter_map(|item| item.entry).collect())
+    }
+
+    /// For a listing with the newest first: the number for [`TrashListing::before`] with which another one
+    /// continues it. None: all entries have been read.
+    #[must_use]
+    pub fn unread_before(&self) -> Option<u64> {
+        if let Some(item) = self.fetched.front() {
+            return Some(number(item) + 1);
+        }
+
+        match <[u8; 8]>::try_from(&self.cursor.as_ref()?[..]) {
+            Ok(end) => Some(u64::from_be_bytes(end)),
+            Err(_) => Some(self.options.before.unwrap_or(u64::MAX)),
+        }
+    }
+
     /// All entries, with what a restore needs.
     pub(super) async fn read_removed(mut self) -> FsResult<Vec<Removed>> {
         self.options.for_restore = true;
@@ -76,19 +102,24 @@ impl TrashListing {
     }
 
     async fn read_items(&mut self, limit: usize) -> FsResult<Vec<TrashItem>> {
-        while self.fetched.len() < limit
-            && let Some(cursor) = self.cursor.clone()
-        {
-            let mut page = self.fetch(cursor).await?;
-            if !page.is_ordered {
-                page = self.fetch_rest(page).await?;
-            }
-            self.fetched.extend(page.items);
-            self.cursor = Some(page.next).filter(|next| !next.is_empty());
+        while self.fetched.len() < limit && self.cursor.is_some() {
+            self.fetch_next().await?;
         }
 
         let count = limit.min(self.fetched.len());
         Ok(self.fetched.drain(..count).collect())
+    }
+
+    async fn fetch_next(&mut self) -> FsResult<()> {
+        let Some(cursor) = self.cursor.clone() else { return Ok(()) };
+        let mut page = self.fetch(cursor).await?;
+        if !page.is_ordered {
+            page = self.fetch_rest(page).await?;
+        }
+
+        self.fetched.extend(page.items);
+        self.cursor = Some(page.next).filter(|next| !next.is_empty());
+        Ok(())
     }
 
     async fn fetch(&self, cursor: Bytes) -> FsResult<v1::TrashPage> {
@@ -118,8 +149,6 @@ impl TrashListing {
             all.next = page.next;
         }
 
-        let number =
-            |item: &TrashItem| item.entry.as_ref().and_then(|entry| entry.key).map_or(0, |key| key.number);
         all.items.sort_by_key(|item| std::cmp::Reverse(number(item)));
 
         let wanted = self.options.after.saturating_add(1)..self.options.before.unwrap_or(u64::MAX);
@@ -129,6 +158,10 @@ impl TrashListing {
         }
         Ok(all)
     }
+}
+
+fn number(item: &TrashItem) -> u64 {
+    item.entry.as_ref().and_then(|entry| entry.key).map_or(0, |key| key.number)
 }
 
 pub(super) fn parent_path(path: &[u8]) -> &[u8] {

@@ -1,7 +1,7 @@
-//! Finding entries of the trash: by name, and by opening a removed folder. Both read the trash in its order,
-//! so a page ends when it is full or its time is over.
+//! Finding entries of the trash: its rows, by name, and by opening a removed folder. All read the trash in its
+//! order, so a page ends when it is full or its time is over, even if it has found nothing.
 
-use super::removed_tree::{BATCH, RemovedTree, find_entry, number_of};
+use super::removed_tree::{RemovedTree, find_entry, number_of};
 use super::trash::{PAGE, Removed, Scope};
 use crate::console::files::Words;
 use crate::console::messages::{Form, Json, Reply};
@@ -10,6 +10,7 @@ use crate::console::user::User;
 use crate::files::{parent, split};
 use crate::http::Field;
 use crate::sorted_dirs::natural;
+use dfs_client::history::TrashListing;
 use dfs_client::v1::{Kind, TrashEntry};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -40,20 +41,40 @@ impl Page {
         self.next.is_none()
     }
 
-    /// Adds what was found in a batch that has ended with the entry `oldest`.
-    fn add(&mut self, found: impl Iterator<Item = TrashEntry>, oldest: u64) {
+    /// Adds what was found in a batch. `unread_before`: where the next one starts, if there is one.
+    fn add(&mut self, found: impl Iterator<Item = TrashEntry>, unread_before: Option<u64>) {
         self.entries.extend(found);
         if self.entries.len() > PAGE {
             self.entries.truncate(PAGE);
             self.next = self.entries.last().map(number_of);
         } else if self.began.elapsed() > PAGE_TIME {
-            self.next = Some(oldest);
+            self.next = unread_before;
         }
     }
 
     fn reply(self) -> Json<FoundInTrash> {
         Json(FoundInTrash { entries: self.entries.iter().map(Removed::from).collect(), next: self.next })
     }
+}
+
+/// The first page of the wanted entries of a listing.
+async fn find(
+    listing: TrashListing,
+    before: Option<u64>,
+    is_wanted: impl Fn(&TrashEntry) -> bool,
+) -> Reply<FoundInTrash> {
+    let mut listing = listing.newest_first().before(before.unwrap_or(u64::MAX));
+    let mut page = Page::new();
+    while page.is_open() && listing.unread_before().is_some() {
+        let batch = listing.read_pages(1).await?;
+        page.add(batch.into_iter().filter(&is_wanted), listing.unread_before());
+    }
+    Ok(page.reply())
+}
+
+pub async fn rows(user: User, Form(scope): Form<Scope>) -> Reply<FoundInTrash> {
+    let before = scope.before?;
+    find(user.fs.list_trash(&scope.path).trees(true), before, |_| true).await
 }
 
 request! {
@@ -69,16 +90,8 @@ pub async fn search(
     Form(request): Form<SearchRequest>,
 ) -> Reply<FoundInTrash> {
     let words = Words::of_request(&request.text)?;
-    let before = scope.before?.unwrap_or(u64::MAX);
-    let mut listing = user.fs.list_trash(&scope.path).newest_first().before(before);
-
-    let mut page = Page::new();
-    while page.is_open() {
-        let batch = listing.read(BATCH).await?;
-        let Some(oldest) = batch.last().map(number_of) else { break };
-        page.add(batch.into_iter().filter(|entry| words.are_in(split(&entry.path).1)), oldest);
-    }
-    Ok(page.reply())
+    let before = scope.before?;
+    find(user.fs.list_trash(&scope.path), before, move |entry| words.are_in(split(&entry.path).1)).await
 }
 
 request! {
@@ -101,9 +114,7 @@ pub async fn open_folder(user: User, Form(request): Form<FolderRequest>) -> Repl
     while page.is_open()
         && let Some(batch) = tree.next().await?
     {
-        // A later page would not know of the earlier folder.
-        let oldest = if tree.has_ended() { 0 } else { tree.before };
-        page.add(batch.into_iter().filter(|entry| parent(&entry.path) == top.path), oldest);
+        page.add(batch.into_iter().filter(|entry| parent(&entry.path) == top.path), tree.unread_before());
     }
 
     let is_whole = before.is_none() && page.is_open();
@@ -113,4 +124,17 @@ pub async fn open_folder(user: User, Form(request): Form<FolderRequest>) -> Repl
         });
     }
     Ok(page.reply())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_that_has_found_nothing_ends_with_its_time() {
+        let mut page = Page::new();
+        page.began -= 2 * PAGE_TIME;
+        page.add(std::iter::empty(), Some(7));
+        assert_eq!(page.next, Some(7));
+    }
 }

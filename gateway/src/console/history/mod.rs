@@ -25,6 +25,11 @@ const FAILURES_SHOWN: usize = 10;
 pub fn routes(api: Api) -> Api {
     api.section("Undo")
         .get("/api/trash", "Lists a page of the user's trash, the newest first.", trash::list)
+        .get(
+            "/api/trash-rows",
+            "Lists a page of the trash in a bounded time, a folder as one row.",
+            finding::rows,
+        )
         .get("/api/search-trash", "Finds names in the trash, also in removed folders.", finding::search)
         .get("/api/removed-folder", "Lists a page of what was removed with a folder.", finding::open_folder)
         .post("/api/restore-trash", "Restores from the trash. It replaces nothing.", trash::restore)

@@ -15,6 +15,8 @@ use std::collections::BTreeSet;
 
 /// How many entries are read at a time.
 pub const BATCH: usize = 1000;
+/// The responses of the leader that have about as many.
+const BATCH_PAGES: usize = 4;
 
 pub fn number_of(entry: &TrashEntry) -> u64 {
     entry.key.unwrap_or_default().number
@@ -33,8 +35,6 @@ pub struct RemovedTree<'f> {
     fs: &'f FileSystem,
     path: Bytes,
     listing: TrashListing,
-    /// The entries from this number on have been read.
-    pub before: u64,
     apart: Apart,
 }
 
@@ -43,28 +43,30 @@ impl<'f> RemovedTree<'f> {
     pub fn new(fs: &'f FileSystem, top: &TrashEntry, before: Option<u64>) -> Self {
         let before = number_of(top).min(before.unwrap_or(u64::MAX));
         let listing = fs.list_trash(&top.path).newest_first().before(before);
-        Self { fs, path: top.path.clone(), listing, before, apart: Apart::default() }
+        Self { fs, path: top.path.clone(), listing, apart: Apart::default() }
     }
 
     /// Some more entries, or maybe none. None: there are no more.
     pub async fn next(&mut self) -> FsResult<Option<Vec<TrashEntry>>> {
-        if self.has_ended() {
+        if self.unread_before().is_none() {
             return Ok(None);
         }
 
-        let mut batch = self.listing.read(BATCH).await?;
-        let Some(oldest) = batch.last().map(number_of) else { return Ok(None) };
-        let same_range = self.fs.list_trash(&self.path).after(oldest.saturating_sub(1)).before(self.before);
-        let rows: BTreeSet<_> = same_range.trees(true).read(BATCH).await?.iter().map(number_of).collect();
+        let mut batch = self.listing.read_pages(BATCH_PAGES).await?;
+        let Some(newest) = batch.first().map(number_of) else { return Ok(Some(batch)) };
+        let oldest = batch.last().map_or(newest, number_of);
+        let same_range = self.fs.list_trash(&self.path).after(oldest.saturating_sub(1)).before(newest + 1);
+        let rows: BTreeSet<_> =
+            same_range.trees(true).read(batch.len()).await?.iter().map(number_of).collect();
 
         batch.retain(|entry| self.apart.admits(&entry.path, rows.contains(&number_of(entry))));
-        self.before = oldest;
         Ok(Some(batch))
     }
 
-    /// Whether an earlier folder of the same name has been reached.
-    pub fn has_ended(&self) -> bool {
-        self.apart.0.contains(&self.path)
+    /// Where a later page starts. None: all has been read, or an earlier folder of the same name has been
+    /// reached.
+    pub fn unread_before(&self) -> Option<u64> {
+        if self.apart.0.contains(&self.path) { None } else { self.listing.unread_before() }
     }
 }
 
