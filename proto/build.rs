@@ -45,6 +45,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     tonic_prost_build::configure()
         .bytes(".")
         .btree_map(".dfs.v1.Releases")
+        .boxed(".dfs.v1.Failure.quota")
         .boxed(".dfs.v1.TreeChange.mirror")
         .boxed(".dfs.v1.TreeQuery.changes")
         .boxed(".dfs.v1.System.op.change_sharing")

@@ -191,7 +191,7 @@ async fn a_master_that_does_not_lead_sends_it_to_the_leader() {
     for hint in ["", leader_address.as_str()] {
         let mut asked = next(&mut follower).await;
         asked.frame().await.hello.expect("a hello");
-        let refusal = Some(v1::Failure { code: ErrorCode::ErrorNotLeader.into(), message: String::new() });
+        let refusal = Some(v1::Failure { code: ErrorCode::ErrorNotLeader.into(), ..v1::Failure::default() });
         asked.send(v1::OrderFrame { refusal, leader: hint.to_owned(), ..Default::default() }).await;
     }
 

@@ -163,7 +163,9 @@ pub fn reason(error: &FsError) -> String {
         ErrorCode::ErrorInvalid => "Invalid argument",
         _ => return error.to_string(),
     };
-    if error.message.is_empty() { words.to_owned() } else { format!("{words} ({})", error.message) }
+
+    let cause = error.message_with_name(format::accounts::owner_name);
+    if cause.is_empty() { words.to_owned() } else { format!("{words} ({cause})") }
 }
 
 #[cfg(test)]

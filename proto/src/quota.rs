@@ -1,11 +1,15 @@
 //! Accounts: whose files a quota limits, or a usage counter counts.
 
+use crate::units::format_bytes;
+use crate::v1::quota_refusal::Unit;
 use crate::{FeatureLevel, v1};
 use std::fmt;
 
 /// The names of the features in error messages.
 pub const FEATURE: &str = "accounting by user or group";
 pub const ALLOWANCE_FEATURE: &str = "a history allowance";
+/// A quota on files allows this many names for each. Hard links are free, but the masters store them.
+const NAMES_PER_FILE: u64 = 100;
 
 /// All files below a directory, or those of one owner. Accounts sort as their numbers do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,6 +62,45 @@ impl fmt::Display for Account {
             Self::Group(gid) => write!(f, "group {gid}"),
             Self::EachUser => f.write_str("each user"),
         }
+    }
+}
+
+impl Unit {
+    /// What a quota allows of it. None: any amount.
+    #[must_use]
+    pub fn limit(self, quota: v1::Quota) -> Option<u64> {
+        match self {
+            Self::Bytes => quota.bytes,
+            Self::Files => quota.files,
+            Self::Names => quota.files.map(|files| files.saturating_mul(NAMES_PER_FILE)),
+        }
+    }
+
+    fn show(self, count: u64) -> String {
+        match self {
+            Self::Bytes if count >= 1024 => format_bytes(count),
+            Self::Bytes => format!("{count} bytes"),
+            Self::Files => format!("{count} files"),
+            Self::Names => format!("{count} names"),
+        }
+    }
+}
+
+impl v1::QuotaRefusal {
+    /// Names the quota, its limit and what it leaves. `name`: that of its user or group, in place of the number.
+    #[must_use]
+    pub fn describe(&self, name: Option<&str>) -> String {
+        let whose = match (Account::from_number(self.account), name) {
+            (None | Some(Account::All), _) => "the".to_owned(),
+            (Some(Account::User(_)), Some(name)) => format!("user {name}'s"),
+            (Some(Account::Group(_)), Some(name)) => format!("group {name}'s"),
+            (Some(account), _) => format!("{account}'s"),
+        };
+
+        let kind = if self.is_default { "default quota" } else { "quota" };
+        let limit = self.unit().show(self.limit);
+        let left = self.unit().show(self.left);
+        format!("{whose} {kind} of {limit} on {} has {left} left", self.place)
     }
 }
 

@@ -32,6 +32,15 @@ pub fn group_name(gid: u32) -> String {
     cached(Account::Group(gid), || accounts::group_name(gid).unwrap_or_else(|| gid.to_string()))
 }
 
+/// The same for the user or the group that has a quota.
+pub fn owner_name(account: Account) -> Option<String> {
+    match account {
+        Account::User(uid) => Some(user_name(uid)),
+        Account::Group(gid) => Some(group_name(gid)),
+        _ => None,
+    }
+}
+
 /// As `--user` takes it.
 pub fn describe_user(user: &Cred) -> String {
     let groups: Vec<_> = user.all_groups().map(group_name).collect();

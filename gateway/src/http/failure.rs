@@ -1,7 +1,9 @@
 //! Why a request failed, and the status and text that its sender gets.
 
 use super::{InvalidParameter, Response};
+use dfs_client::users::accounts;
 use dfs_client::{ErrorCode, FsError};
+use dfs_proto::quota::Account;
 use hyper::StatusCode;
 use s3s::StdError;
 
@@ -97,7 +99,18 @@ pub fn explain(error: &FsError) -> String {
         ErrorCode::ErrorTimedOut => "The cluster did not answer in time",
         _ => return error.to_string(),
     };
-    if error.message.is_empty() { format!("{cause}.") } else { format!("{cause}: {}", error.message) }
+
+    let details = error.message_with_name(owner_name);
+    if details.is_empty() { format!("{cause}.") } else { format!("{cause}: {details}") }
+}
+
+/// The user database may ask a server.
+fn owner_name(account: Account) -> Option<String> {
+    match account {
+        Account::User(uid) => tokio::task::block_in_place(|| accounts::user_name(uid)),
+        Account::Group(gid) => tokio::task::block_in_place(|| accounts::group_name(gid)),
+        _ => None,
+    }
 }
 
 /// Also logs an error that is not the caller's.

@@ -126,3 +126,9 @@ def test_a_refusal_names_the_quota(site, ann):
 
     wait_for("there is room for a file", lambda: ann.dav("PUT", f"/{bucket.name}/key", b"").status == 201)
     assert f"on /{bucket.name} has 0 files left" in ann.dav("MKCOL", f"/{bucket.name}/dir").data.decode()
+
+
+def test_the_console_shows_the_name_of_a_quotas_owner(site, admin, bucket):
+    site.dfs("quota", "set", f"/{bucket.name}", "--user", 0, "--bytes", "1000")
+    response = admin.api("PUT", "content", bytes(2000), path=f"/{bucket.name}/key")
+    assert f"user root's quota of 1000 bytes on /{bucket.name}" in response.data.decode()

@@ -181,3 +181,14 @@ def test_only_a_new_quota_gets_a_history_allowance_by_default(sandbox):
     assert allowance("--history", "4000") == allowance("--history-rows", "9") == 4000
     assert allowance("--history", "off") is None
     cluster.refused(2, "takes no", "quota", "set", "/", "--history", "off", "--history-rows", "9")
+
+
+@pytest.mark.parametrize("owner", ["user", "group"])
+def test_a_refusal_shows_the_name_of_the_quotas_owner(sandbox, owner):
+    cluster, top = start(sandbox)
+    write_synced(top.parent / "large", bytes(2000))
+    cluster.dfs("quota", "set", "/top", f"--{owner}", 0, "--bytes", "1000")
+
+    refusal = f"{owner} root's quota of 1000 bytes on /top has 1000 bytes left"
+    cluster.refused(1, refusal, "put", "-", "/top/put", input=2000 * "x")
+    cluster.refused(1, refusal, "mv", "/large", "/top/moved")

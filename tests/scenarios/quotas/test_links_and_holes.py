@@ -159,8 +159,8 @@ def test_a_default_quota_applies_to_users_without_their_own(sandbox):
     assert write("fits", 600).returncode == 0
     assert "quota exceeded" in write("too large", 401).stderr
 
-    refusal = "user 1000's default quota of 1000 bytes on /top has 400 bytes left"
-    assert refusal in cluster.log("mount")
+    refusal = "'s default quota of 1000 bytes on /top has 400 bytes left"
+    assert f"user 1000{refusal}" in cluster.log("mount")
     cluster.refused(1, refusal, "put", "-", "/top/put", input=401 * "x", **UNPRIVILEGED)
 
     lines = [(line.get("uid"), line.get("each_user"), line.get("default_quota"), line["counted_bytes"]) for line in cluster.json("quota", "ls")]

@@ -6,13 +6,11 @@ use super::totals::{Totals, saturate};
 use super::{Directories, owner_quotas, policy};
 use crate::kv::Tx;
 use dfs_proto::quota::Account;
-use dfs_proto::units::format_bytes;
-use dfs_proto::v1::{DirectoryRow, ErrorCode, Quota, TreeState};
+use dfs_proto::v1::quota_refusal::Unit;
+use dfs_proto::v1::{DirectoryRow, ErrorCode, Quota, QuotaRefusal, TreeState};
 use dfs_proto::{FsError, InodeNo};
 use std::io;
 
-/// A quota on files allows this many names for each. Hard links are free, but the masters store them.
-const NAMES_PER_FILE: u64 = 100;
 /// A refusal shows at most so many names of a path.
 const SHOWN_NAMES_MAX: usize = 16;
 
@@ -28,33 +26,6 @@ pub struct Counted {
     pub files: i128,
     /// The same, with each name of a file.
     pub names: i128,
-}
-
-/// A limit of a quota.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unit {
-    Bytes,
-    Files,
-    Names,
-}
-
-impl Unit {
-    pub fn limit(self, quota: Quota) -> Option<u64> {
-        match self {
-            Self::Bytes => quota.bytes,
-            Self::Files => quota.files,
-            Self::Names => quota.files.map(|files| files.saturating_mul(NAMES_PER_FILE)),
-        }
-    }
-
-    fn show(self, count: u64) -> String {
-        match self {
-            Self::Bytes if count >= 1024 => format_bytes(count),
-            Self::Bytes => format!("{count} bytes"),
-            Self::Files => format!("{count} files"),
-            Self::Names => format!("{count} names"),
-        }
-    }
 }
 
 impl Counted {
@@ -148,17 +119,15 @@ pub struct Excess {
 impl Excess {
     /// The refusal for a caller who is confined to `root`.
     pub fn refusal(self, tx: &Tx<'_>, directories: &mut Directories, root: InodeNo) -> io::Result<FsError> {
-        let whose = match self.account {
-            Account::All => "the".to_owned(),
-            account if owner_quotas::is_default(tx, self.dir, account)? => format!("{account}'s default"),
-            account => format!("{account}'s"),
-        };
         let limit = self.unit.limit(self.quota).unwrap_or(0);
-        let left = self.unit.show(limit.saturating_sub(saturate(self.counted)));
-        let place = place(tx, directories, self.dir, root)?;
-
-        let text = format!("{whose} quota of {} on {place} has {left} left", self.unit.show(limit));
-        Ok(FsError::new(ErrorCode::ErrorQuota, text))
+        Ok(FsError::from(QuotaRefusal {
+            account: self.account.number(),
+            is_default: owner_quotas::is_default(tx, self.dir, self.account)?,
+            place: place(tx, directories, self.dir, root)?,
+            unit: self.unit.into(),
+            limit,
+            left: limit.saturating_sub(saturate(self.counted)),
+        }))
     }
 
     /// Refusals are stored, so an old log entry must get the words that it got then.

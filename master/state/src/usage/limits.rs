@@ -1,10 +1,10 @@
 //! The leader's view of the quotas: which of them apply to an inode, and what they leave.
 
-use super::counted::{Counted, Excess, Unit};
+use super::counted::{Counted, Excess};
 use super::ledger::Ledger;
 use super::links::copies;
 use super::totals::{Totals, Weight, saturate};
-use super::{Directories, charges, key, owner_quotas, policies, policy};
+use super::{Directories, Unit, charges, key, owner_quotas, policies, policy};
 use crate::access::parent_index;
 use crate::keys::{self, NO_PARENT};
 use crate::kv::{Kv, Tx, at_one_moment};

@@ -20,7 +20,7 @@ pub(super) mod removed_settings;
 pub(super) mod report;
 mod totals;
 
-pub use counted::Unit;
+pub use dfs_proto::v1::quota_refusal::Unit;
 pub use directories::Directories;
 pub(super) use limits::counts_holes;
 pub use limits::{
