@@ -100,7 +100,11 @@ impl v1::QuotaRefusal {
         let kind = if self.is_default { "default quota" } else { "quota" };
         let limit = self.unit().show(self.limit);
         let left = self.unit().show(self.left);
-        format!("{whose} {kind} of {limit} on {} has {left} left", self.place)
+        let text = format!("{whose} {kind} of {limit} on {} has {left} left", self.place);
+        if self.unnamed_bytes == 0 {
+            return text;
+        }
+        format!("{text}, not counting {} in open files without a name", Unit::Bytes.show(self.unnamed_bytes))
     }
 }
 

@@ -12,6 +12,14 @@ use dfs_proto::tree::RESTORE_PREFIX;
 use dfs_proto::v1::{self, Attr, ErrorCode, Kind, SetAttr, tree_change};
 use dfs_proto::{FsError, FsResult, InodeNo};
 
+/// Shared by the files that are cloned in parallel. One that needs its quota to itself takes it exclusively.
+pub(super) type Turns = tokio::sync::RwLock<()>;
+
+/// Whether a file would fit its quota without the other clones that have no name yet.
+fn is_crowded_out(error: &FsError) -> bool {
+    error.quota.as_ref().is_some_and(|quota| quota.unnamed_bytes > 0)
+}
+
 /// False: only root, or another owner, could have done it.
 pub(super) fn if_permitted<T>(result: FsResult<T>) -> FsResult<bool> {
     match result {
@@ -125,6 +133,23 @@ impl History<'_> {
     /// Clones anything but a directory. A file gets its name only when it is complete. `replaces`: the name
     /// exists.
     pub(super) async fn clone_to(
+        self,
+        model: &Model,
+        target: &Target,
+        replaces: bool,
+        turns: &Turns,
+    ) -> FsResult<(InodeNo, Option<Shortcoming>)> {
+        let shared = turns.read().await;
+        match self.clone_once(model, target, replaces).await {
+            Err(error) if is_crowded_out(&error) => drop(shared),
+            cloned => return cloned,
+        }
+
+        let _alone = turns.write().await;
+        self.clone_once(model, target, replaces).await
+    }
+
+    async fn clone_once(
         self,
         model: &Model,
         target: &Target,

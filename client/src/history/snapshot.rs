@@ -5,7 +5,7 @@
 //! 3. It gives the directories their attributes, bottom-up, and those that were removed their settings.
 //! 4. It sets the inode flags, which would have blocked the other steps.
 
-use super::clone::{Shortcoming, if_permitted};
+use super::clone::{Shortcoming, Turns, if_permitted};
 use super::diff::is_same_inode;
 use super::exposure::{Guards, SEARCH};
 use super::identity_roots::{IdentityRoots, Origin};
@@ -118,6 +118,7 @@ impl History<'_> {
         pair: &Pair,
         options: RestoreOptions,
         originals: &Originals,
+        turns: &Turns,
     ) -> FsResult<RestoredFile> {
         let plan = self.plan(pair, options, originals).await?;
         let is_narrowed = plan.as_ref().is_some_and(|plan| plan.is_narrowed);
@@ -126,7 +127,7 @@ impl History<'_> {
             return Ok(RestoredFile { ino, is_changed: false, is_narrowed, shortcoming: None });
         };
 
-        let (ino, shortcoming) = self.clone_to(&plan.model, &pair.target, pair.live.is_some()).await?;
+        let (ino, shortcoming) = self.clone_to(&plan.model, &pair.target, pair.live.is_some(), turns).await?;
         Ok(RestoredFile { ino, is_changed: true, is_narrowed, shortcoming })
     }
 
@@ -279,7 +280,7 @@ impl Restore<'_> {
 
         let file = match self.links.get(&source.ino) {
             Some(ino) => history.restore_link(pair, *ino, self.options, &self.originals).await?,
-            None => history.restore_file(pair, self.options, &self.originals).await?,
+            None => history.restore_file(pair, self.options, &self.originals, &Turns::default()).await?,
         };
         self.links.insert(source.ino, file.ino);
         self.note_file(pair, &file);
@@ -336,8 +337,9 @@ impl Restore<'_> {
         pending.extend(ordered);
 
         let originals = &*Arc::clone(&self.originals);
+        let turns = &Turns::default();
         let restore =
-            |pair: Pair| async move { (history.restore_file(&pair, options, originals).await, pair) };
+            |pair: Pair| async move { (history.restore_file(&pair, options, originals, turns).await, pair) };
         let mut results = futures::stream::iter(files).map(restore).buffer_unordered(PARALLEL);
         while let Some((result, pair)) = results.next().await {
             self.progress.advance(1);

@@ -8,7 +8,7 @@ mod listing;
 
 pub use listing::TrashListing;
 
-use super::clone::Shortcoming;
+use super::clone::{Shortcoming, Turns};
 use super::{History, PARALLEL, Progress, Restored, Target};
 use bytes::Bytes;
 use dfs_proto::tree::{PURGE_MAX, S3_SETTINGS};
@@ -288,8 +288,9 @@ impl History<'_> {
             outcome.failures.push((dir, FsError::new(ErrorCode::ErrorExists, cause)));
         }
 
+        let turns = Turns::default();
         let mut results = futures::stream::iter(files.into_values())
-            .map(|names| self.restore_names(names))
+            .map(|names| self.restore_names(names, &turns))
             .buffer_unordered(PARALLEL);
         while let Some(names) = results.next().await {
             progress.advance(names.len());
@@ -339,6 +340,7 @@ impl History<'_> {
     async fn restore_names(
         self,
         names: Vec<(Target, Removed)>,
+        turns: &Turns,
     ) -> Vec<(Vec<u8>, FsResult<(u64, Option<Shortcoming>)>)> {
         let mut clone = None;
         let mut results = Vec::new();
@@ -349,7 +351,7 @@ impl History<'_> {
                 }
 
                 let (ino, shortcoming) =
-                    self.clone_to(&self.model(&entry.attr).await?, &target, false).await?;
+                    self.clone_to(&self.model(&entry.attr).await?, &target, false, turns).await?;
                 clone = Some(ino);
                 // A file that could be removed has no flag that forbids a link.
                 Ok(self.clone_flags(&entry.attr, ino).await?.or(shortcoming))

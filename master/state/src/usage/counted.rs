@@ -103,6 +103,35 @@ impl Counted {
             (after > before && after > limit).then_some(unit)
         })
     }
+
+    /// What is in the way of a refused change.
+    ///
+    /// A staged clone is checked apart from the files with a name, and only against those when it gets its own.
+    /// So neither it nor the others of its restore take anything of what is left for it.
+    pub fn taken(self, after: Self, quota: Quota, unit: Unit, is_staged: bool) -> Taken {
+        if unit != Unit::Bytes || (!is_staged && after.bytes() > self.bytes()) {
+            return Taken::all(self, unit);
+        }
+
+        let staged = after.other_bytes.wrapping_sub(self.other_bytes);
+        let limit = i128::from(quota.bytes.unwrap_or(0));
+        let would_fit = staged > 0 && after.named_bytes.wrapping_add(staged) <= limit;
+        Taken { counted: self.named_bytes, unnamed_bytes: if would_fit { self.other_bytes } else { 0 } }
+    }
+}
+
+/// What a refusal reports as used, before the change.
+#[derive(Clone, Copy, Debug)]
+pub struct Taken {
+    counted: i128,
+    /// Open orphans, if they alone are the cause.
+    unnamed_bytes: i128,
+}
+
+impl Taken {
+    pub const fn all(counted: Counted, unit: Unit) -> Self {
+        Self { counted: counted.of(unit), unnamed_bytes: 0 }
+    }
 }
 
 /// A limit that a change would exceed.
@@ -112,8 +141,7 @@ pub struct Excess {
     pub account: Account,
     pub quota: Quota,
     pub unit: Unit,
-    /// Before the change.
-    pub counted: i128,
+    pub taken: Taken,
 }
 
 impl Excess {
@@ -126,7 +154,8 @@ impl Excess {
             place: place(tx, directories, self.dir, root)?,
             unit: self.unit.into(),
             limit,
-            left: limit.saturating_sub(saturate(self.counted)),
+            left: limit.saturating_sub(saturate(self.taken.counted)),
+            unnamed_bytes: saturate(self.taken.unnamed_bytes),
         }))
     }
 

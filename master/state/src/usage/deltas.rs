@@ -162,9 +162,10 @@ impl Deltas {
 
         let before = Counted::new(&self.ledger, totals, old_guests);
         let after = Counted::new(&self.ledger, totals + delta, new_guests);
-        let Some(unit) = before.exceeded(after, quota, self.rule == Rule::Staged) else { return Ok(()) };
+        let is_staged = self.rule == Rule::Staged;
+        let Some(unit) = before.exceeded(after, quota, is_staged) else { return Ok(()) };
 
-        let excess = Excess { dir, account, quota, unit, counted: before.of(unit) };
+        let excess = Excess { dir, account, quota, unit, taken: before.taken(after, quota, unit, is_staged) };
         if s.level() < FeatureLevel::V8 {
             return Err(excess.refusal_at_level_7().into());
         }

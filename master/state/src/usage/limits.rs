@@ -1,6 +1,6 @@
 //! The leader's view of the quotas: which of them apply to an inode, and what they leave.
 
-use super::counted::{Counted, Excess};
+use super::counted::{Counted, Excess, Taken};
 use super::ledger::Ledger;
 use super::links::copies;
 use super::totals::{Totals, Weight, saturate};
@@ -51,7 +51,7 @@ impl Limit {
     /// The store's.
     pub fn refusal(&self, kv: &dyn Kv, unit: Unit, root: InodeNo) -> io::Result<FsError> {
         let Self { dir, account, quota, counted, .. } = *self;
-        let excess = Excess { dir, account, quota, unit, counted: counted.of(unit) };
+        let excess = Excess { dir, account, quota, unit, taken: Taken::all(counted, unit) };
         excess.refusal(&Tx::new(kv), &mut Directories::default(), root)
     }
 

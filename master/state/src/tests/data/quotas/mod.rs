@@ -191,6 +191,31 @@ fn a_refusal_names_the_quota_but_no_path_outside_the_callers_root() {
 }
 
 #[test]
+fn the_refusal_of_a_staged_clone_says_what_is_left_for_it() {
+    let w = counted_world();
+    let home = mkdir(&w, ROOT, "home");
+    let source = written(&w, ROOT, "source", 200);
+    written(&w, home, "kept", 55);
+    limit(&w, home, Account::All, Some(100)).unwrap();
+
+    let stage = |length| {
+        let to = tmpfile(&w, home).unwrap().ino;
+        let copy = v1::CopyRange { from: source, to, length, ..Default::default() };
+        w.mutate(&root(), mutation::Op::CopyRange(copy)).map(|_| to)
+    };
+    let left = "the quota of 100 bytes on /home has 45 bytes left";
+
+    let staged = stage(70).unwrap();
+    assert_eq!(w.link(&root(), staged, home, "restored").unwrap_err().message, left);
+    assert_eq!(stage(46).unwrap_err().message, left);
+    assert_eq!(
+        stage(45).unwrap_err().message,
+        format!("{left}, not counting 70 bytes in open files without a name")
+    );
+    assert_eq!(write(&w, staged, 70, 1).unwrap_err().message, left.replace("45", "0"));
+}
+
+#[test]
 fn many_owners_are_reported_in_pages_and_bound_a_move() {
     let w = counted_world();
     let [home, other] = ["home", "other"].map(|name| mkdir(&w, ROOT, name));
