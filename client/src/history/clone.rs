@@ -10,7 +10,7 @@ use dfs_proto::posix::attr::FLAG_IMMUTABLE;
 use dfs_proto::posix::credentials::PRIVILEGED;
 use dfs_proto::tree::RESTORE_PREFIX;
 use dfs_proto::v1::{self, Attr, ErrorCode, Kind, SetAttr, tree_change};
-use dfs_proto::{FsError, FsResult, InodeNo};
+use dfs_proto::{FeatureLevel, FsError, FsResult, InodeNo};
 
 /// Shared by the files that are cloned in parallel. One that needs its quota to itself takes it exclusively.
 pub(super) type Turns = tokio::sync::RwLock<()>;
@@ -240,6 +240,11 @@ impl History<'_> {
         // Another owner's file frees nothing in the quotas of this one's user and group.
         let has_same_owner = |old: &Attr| (old.uid, old.gid) == (new.uid, new.gid);
         let Some(old) = self.find(target).await?.filter(has_same_owner) else { return Ok(false) };
+        // Nor may one that keeps another name.
+        if old.nlink > 1 && self.client.feature_level() >= FeatureLevel::V8 {
+            return Ok(false);
+        }
+
         let allocated = |file: &Attr| file.size.min(file.blocks.saturating_mul(512));
         let is_within_quota = space.free_bytes > 0 && space.free_files != Some(0);
         Ok(is_within_quota && allocated(&new) <= space.free_bytes.saturating_add(allocated(&old)))

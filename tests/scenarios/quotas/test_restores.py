@@ -30,3 +30,15 @@ def test_a_refusal_says_what_is_left(sandbox, source):
     errors = cluster.dfs(*RESTORES[source], check=False).stderr
     assert re.findall(r"the quota of 1000 bytes on /top has (.*)\)", errors) == ["50 bytes left"] * 13
     assert len(os.listdir(top / "old")) == 7
+
+
+def test_a_refused_restore_leaves_a_file_whose_removal_would_free_nothing(sandbox):
+    cluster, top = start(sandbox)
+    write_synced(top / "old", bytes(600))
+    cluster.dfs("snapshot", "create", "/top", "before")
+    write_synced(top / "old", b"x" * 600)
+    os.link(top / "old", top / "link")
+    cluster.dfs("quota", "set", "/top", "--bytes", "1000", "--history", "1GiB")
+
+    assert "400 bytes left" in cluster.dfs(*RESTORES["snapshot"], check=False).stderr
+    assert (top / "old").samefile(top / "link")
