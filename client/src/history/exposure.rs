@@ -104,6 +104,14 @@ impl Permissions {
         let choices = [self.mode, self.mode & !OTHER_BITS, self.mode & !GROUP_BITS];
         choices.into_iter().find(is_closed).unwrap_or(self.mode & !(GROUP_BITS | OTHER_BITS))
     }
+
+    /// Whether they give one of these rights to a user who passes `guards`, and not `present`. That may be their
+    /// owner.
+    pub fn admit_more_behind(&self, guards: &Guards, present: &Guards, rights: &[u32]) -> bool {
+        let users = typical_users(guards.0.iter().chain(present.0.iter()).chain([self]));
+        let mut kept_out = users.iter().filter(|user| guards.admit(user) && !present.admit(user));
+        kept_out.any(|user| rights.iter().any(|right| self.grants(user, *right)))
+    }
 }
 
 /// The directories above a name that keep some user out.
@@ -222,6 +230,20 @@ mod tests {
         assert_eq!([mode(5, &open, &team), mode(6, &open, &team)], [0o660, 0o600]);
         assert_eq!([mode(5, &team, &private), mode(5, &private, &team)], [0o604, 0o664]);
         assert_eq!(mode(5, &open, &open), 0o664);
+    }
+
+    #[test]
+    fn a_further_name_can_let_a_user_in() {
+        let open = Guards::default();
+        let own = open.with(plain(1, 1, 0o700));
+        let roots = open.with(plain(0, 0, 0o700));
+        let admits = |mode, guards, present| plain(1, 1, mode).admit_more_behind(guards, present, ALL);
+
+        assert!(admits(0o644, &open, &own));
+        assert!(admits(0o600, &own, &roots));
+        assert!(!admits(0o600, &open, &own));
+        assert!(!admits(0o644, &own, &own));
+        assert!(!admits(0o644, &roots, &open));
     }
 
     #[test]

@@ -23,12 +23,28 @@ const fn lower_half(ino: u64) -> u64 {
     ino << 32
 }
 
+/// The directories to which identities are confined, or may be after the restore.
+#[derive(Clone)]
+pub(super) struct RootSet(BTreeSet<u64>);
+
+impl RootSet {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn contains(&self, dir: u64) -> bool {
+        self.0.contains(&lower_half(dir))
+    }
+}
+
 /// The roots of identities before the restore.
 struct Known {
     /// The [`lower_half`] of each.
     awaited: BTreeSet<u64>,
     /// Each with the directories whose place it has taken.
     occupied: BTreeMap<u64, Vec<u64>>,
+    /// Both kinds, and the directories into which they are restored.
+    all: RootSet,
 }
 
 pub(super) struct IdentityRoots<'c> {
@@ -43,18 +59,26 @@ impl<'c> IdentityRoots<'c> {
     }
 
     /// `source`: any inode that is being restored.
-    async fn known(&mut self, source: u64) -> FsResult<&Known> {
+    async fn known(&mut self, source: u64) -> FsResult<&mut Known> {
         let known = if let Some(known) = self.known.take() {
             known
         } else {
             let query = TreeQuery { ino: InodeNo::ROOT.get(), source, ..TreeQuery::default() };
             let report = self.history.ask(Topic::IdentityRoots, query).await?.unwrap_or_default();
+            let occupied = report.occupied_roots.iter().map(|root| root.ino);
+            let all = occupied.chain(report.awaited_roots.iter().copied()).map(lower_half).collect();
             Known {
+                all: RootSet(all),
                 awaited: report.awaited_roots.into_iter().map(lower_half).collect(),
                 occupied: report.occupied_roots.into_iter().map(|root| (root.ino, root.former)).collect(),
             }
         };
         Ok(self.known.insert(known))
+    }
+
+    /// `source`: any inode that is being restored.
+    pub async fn all(&mut self, source: u64) -> FsResult<&RootSet> {
+        Ok(&self.known(source).await?.all)
     }
 
     /// Whether identities are confined to the directory `live`. `source`: any inode that is being restored.
@@ -89,7 +113,12 @@ impl<'c> IdentityRoots<'c> {
         if origin == Origin::Found {
             self.check_vacant(source.ino, live.ino).await?;
         }
-        if !self.known(source.ino).await?.awaited.contains(&lower_half(source.ino)) {
+
+        let known = self.known(source.ino).await?;
+        if known.all.contains(source.ino) {
+            known.all.0.insert(lower_half(live.ino));
+        }
+        if !known.awaited.contains(&lower_half(source.ino)) {
             return Ok(());
         }
 

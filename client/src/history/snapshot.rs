@@ -10,7 +10,7 @@ use super::diff::is_same_inode;
 use super::exposure::{Guards, SEARCH};
 use super::identity_roots::{IdentityRoots, Origin};
 use super::model::Model;
-use super::originals::Originals;
+use super::originals::{Originals, Survivors};
 use super::plan::{Comparison, Pair};
 use super::{History, NewFiles, PARALLEL, Progress, RestoreOptions, Restored, Target, is_dir};
 use bytes::Bytes;
@@ -278,6 +278,16 @@ impl Restore<'_> {
             return self.restore_entries(source, &dir, &target.path, &inside, pending).await;
         }
 
+        if !self.links.contains_key(&source.ino)
+            && let Some(ino) = self.link_survivor(pair).await?
+        {
+            self.note_file(
+                pair,
+                &RestoredFile { ino, is_changed: true, is_narrowed: false, shortcoming: None },
+            );
+            return Ok(());
+        }
+
         let file = match self.links.get(&source.ino) {
             Some(ino) => history.restore_link(pair, *ino, self.options, &self.originals).await?,
             None => history.restore_file(pair, self.options, &self.originals, &Turns::default()).await?,
@@ -285,6 +295,30 @@ impl Restore<'_> {
         self.links.insert(source.ino, file.ino);
         self.note_file(pair, &file);
         Ok(())
+    }
+
+    /// Restores a name as a hard link of its original. None: it needs a clone, or nothing. A file that had one
+    /// name, and has been renamed, does not get a second.
+    async fn link_survivor(&mut self, pair: &Pair) -> FsResult<Option<InodeNo>> {
+        let history = self.history;
+        let options = self.options;
+        let Pair { target, source, live, guards } = pair;
+        let is_in_place = live.is_some_and(|live| is_same_inode(source, &live));
+        if source.nlink <= 1 || is_in_place || options.is_copy {
+            return Ok(None);
+        }
+
+        let originals = &*self.originals;
+        let roots = self.roots.all(source.ino).await?;
+        let survivors = Survivors { history, originals, roots };
+        let names = [(target, guards.clone())];
+        let Some(ino) = survivors.find(source, &names).await? else { return Ok(None) };
+
+        let Some(plan) = history.plan(pair, options, originals).await? else { return Ok(None) };
+        if plan.is_narrowed || !survivors.link(ino, target, live.is_some()).await? {
+            return Ok(None);
+        }
+        Ok(Some(ino))
     }
 
     fn note_file(&mut self, pair: &Pair, file: &RestoredFile) {

@@ -5,9 +5,10 @@ import re
 
 import pytest
 
+from harness.basics import UNPRIVILEGED, run
 from harness.calls import write_synced
 
-from .test_accounting import start
+from .test_accounting import start, used
 
 RESTORES = {"trash": ["trash", "restore", "/top/old"], "snapshot": ["snapshot", "restore", "/top", "before", "old"]}
 
@@ -16,6 +17,75 @@ def fill(directory, count):
     directory.mkdir()
     for name in range(count):
         write_synced(directory / str(name), bytes(100))
+
+
+def remove_backup(cluster, top):
+    """Links the files of `old` in `new`, and removes `old` after a snapshot."""
+    run("cp", "-al", top / "old", top / "new")
+    cluster.dfs("snapshot", "create", "/top", "before")
+    cluster.dfs("rm", "-r", "/top/old")
+
+
+def shared(top):
+    return [path.name for path in sorted(top.glob("old/*")) if path.samefile(top / "new" / path.name)]
+
+
+@pytest.mark.parametrize("source", RESTORES)
+def test_a_backup_shares_its_files_again(sandbox, source):
+    cluster, top = start(sandbox)
+    fill(top / "old", 3)
+    os.link(top / "old/0", top / "old/twice")
+    remove_backup(cluster, top)
+    cluster.dfs("quota", "set", "/top", "--bytes", "350", "--history", "1GiB")
+
+    cluster.dfs(*RESTORES[source])
+    assert shared(top) == ["0", "1", "2", "twice"]
+    assert used(cluster) == [300]
+    cluster.dfs("fsck")
+
+
+@pytest.mark.parametrize("source", RESTORES)
+def test_a_restored_name_lets_nobody_into_a_file_that_remains(sandbox, source):
+    cluster, top = start(sandbox)
+    fill(top / "old", 3)
+    (top / "old/0").chmod(0o600)
+    (top / "old/1").chmod(0o644)
+    os.chown(top / "old/2", UNPRIVILEGED["user"], -1)
+    (top / "old/2").chmod(0o600)
+    os.link(top / "old/1", top / "old/twice")
+    remove_backup(cluster, top)
+    (top / "new").chmod(0o700)
+
+    cluster.dfs(*RESTORES[source])
+    assert shared(top) == ["0"]
+    assert (top / "old/1").samefile(top / "old/twice")
+
+
+@pytest.mark.parametrize("source", RESTORES)
+def test_a_restored_name_lets_no_identity_out_of_its_directory(sandbox, source):
+    cluster, top = start(sandbox, authentication="optional")
+    fill(top / "old", 1)
+    cluster.as_admin("access", "create", "tenant", "--path", "/top/old", "--out", cluster.home / "tenant.credential")
+    remove_backup(cluster, top)
+
+    cluster.dfs(*RESTORES[source])
+    assert os.listdir(top / "old") == ["0"]
+    assert shared(top) == []
+
+
+def test_a_snapshot_links_no_changed_file_and_makes_independent_copies(sandbox):
+    cluster, top = start(sandbox)
+    fill(top / "old", 2)
+    remove_backup(cluster, top)
+    before = (top / "new/1").stat()
+    write_synced(top / "new/1", b"x" * 100)
+    os.utime(top / "new/1", ns=(before.st_atime_ns, before.st_mtime_ns))
+
+    cluster.dfs(*RESTORES["snapshot"], "--to", "/top/copy")
+    assert (top / "copy/0").stat().st_nlink == 1
+    cluster.dfs(*RESTORES["snapshot"], "--reopen")
+    assert shared(top) == ["0"]
+    assert (top / "old/1").read_bytes() == bytes(100)
 
 
 @pytest.mark.parametrize("source", RESTORES)

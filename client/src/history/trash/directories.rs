@@ -5,8 +5,8 @@ use super::destination;
 use super::last_removal::Removed;
 use super::listing::{ancestors_of, parent_path};
 use crate::history::clone::if_permitted;
-use crate::history::exposure::{self, Permissions};
-use crate::history::identity_roots::{IdentityRoots, Origin};
+use crate::history::exposure::{self, Guards, Permissions};
+use crate::history::identity_roots::{IdentityRoots, Origin, RootSet};
 use crate::history::{History, Restored, Target, is_dir};
 use bytes::Bytes;
 use dfs_proto::tree::is_within;
@@ -97,6 +97,15 @@ impl<'c> Directories<'c> {
 
     pub fn has_created(&self, dir: InodeNo) -> bool {
         self.created.iter().any(|(_, new)| new.ino == dir.get())
+    }
+
+    pub async fn identity_roots(&mut self) -> FsResult<RootSet> {
+        self.roots.all(InodeNo::ROOT.get()).await.cloned()
+    }
+
+    /// What guards an admitted path after the restore.
+    pub fn guards_of(&self, path: &[u8]) -> Guards {
+        self.guards(path).into_iter().fold(Guards::default(), |guards, dir| guards.with(dir.clone()))
     }
 
     async fn has_open_substitute(&self, source: &Attr, path: &[u8]) -> FsResult<bool> {

@@ -9,6 +9,7 @@ mod listing;
 pub use listing::TrashListing;
 
 use super::clone::{Shortcoming, Turns};
+use super::originals::{Originals, Survivors};
 use super::{History, PARALLEL, Progress, Restored, Target};
 use bytes::Bytes;
 use dfs_proto::tree::{PURGE_MAX, S3_SETTINGS};
@@ -71,6 +72,18 @@ fn foreign_directories<'e>(entries: &'e [Removed], top: &[u8]) -> BTreeSet<&'e [
         foreign.remove(&own.path[..]);
     }
     foreign
+}
+
+/// The live inode that can get back all these names of it.
+async fn find_survivor(
+    names: &[(Target, Removed)],
+    directories: &Directories<'_>,
+    survivors: &Survivors<'_>,
+) -> FsResult<Option<InodeNo>> {
+    let Some((_, entry)) = names.first() else { return Ok(None) };
+    let guarded: Vec<_> =
+        names.iter().map(|(target, _)| (target, directories.guards_of(&target.path))).collect();
+    survivors.find(&entry.attr, &guarded).await
 }
 
 impl History<'_> {
@@ -288,9 +301,13 @@ impl History<'_> {
             outcome.failures.push((dir, FsError::new(ErrorCode::ErrorExists, cause)));
         }
 
+        let originals = Originals::default();
+        let roots = directories.identity_roots().await?;
+        let survivors = Survivors { history: self, originals: &originals, roots: &roots };
         let turns = Turns::default();
+
         let mut results = futures::stream::iter(files.into_values())
-            .map(|names| self.restore_names(names, &turns))
+            .map(|names| self.restore_names(names, &directories, &survivors, &turns))
             .buffer_unordered(PARALLEL);
         while let Some(names) = results.next().await {
             progress.advance(names.len());
@@ -336,23 +353,34 @@ impl History<'_> {
             .collect()
     }
 
-    /// Restores the names of one inode as hard links. Returns the number of each restored entry.
+    /// Restores the names of one inode as hard links: of that inode if it has kept a name, or else of a clone.
+    /// Returns the number of each restored entry.
     async fn restore_names(
         self,
         names: Vec<(Target, Removed)>,
+        directories: &Directories<'_>,
+        survivors: &Survivors<'_>,
         turns: &Turns,
     ) -> Vec<(Vec<u8>, FsResult<(u64, Option<Shortcoming>)>)> {
-        let mut clone = None;
+        let survivor = find_survivor(&names, directories, survivors).await;
+
+        let mut restored = None;
         let mut results = Vec::new();
         for (target, entry) in names {
             let restore = async {
-                if let Some(ino) = clone {
+                if let Some(ino) = restored {
                     return self.link_to(ino, &target, false).await.map(|()| None);
+                }
+                if let Some(ino) = survivor.clone()?
+                    && survivors.link(ino, &target, false).await?
+                {
+                    restored = Some(ino);
+                    return Ok(None);
                 }
 
                 let (ino, shortcoming) =
                     self.clone_to(&self.model(&entry.attr).await?, &target, false, turns).await?;
-                clone = Some(ino);
+                restored = Some(ino);
                 // A file that could be removed has no flag that forbids a link.
                 Ok(self.clone_flags(&entry.attr, ino).await?.or(shortcoming))
             };

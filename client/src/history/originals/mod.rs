@@ -1,5 +1,9 @@
 //! Finds the inodes of a snapshot as they are now, or were last, wherever they have moved.
 
+mod survivors;
+
+pub(super) use survivors::Survivors;
+
 use super::diff::is_same_inode;
 use super::exposure::{Guards, Permissions};
 use super::model::Model;
@@ -16,6 +20,8 @@ use std::sync::Arc;
 pub(super) struct Originals {
     /// The upper half of the live numbers, by that of the snapshot's. Empty: the restore needs no originals.
     blocks: BTreeMap<u64, u64>,
+    /// What has moved behind closed directories stays closed.
+    keeps_closed: bool,
     /// What the restore itself has removed, and from where, by inode number. The trash may not have it.
     removed: BTreeMap<u64, (Model, Guards)>,
     /// The directories above originals that have been read. None: it is gone.
@@ -26,23 +32,27 @@ impl Originals {
     /// Those of the snapshot of `source`. A copy takes the place of none.
     pub async fn new(history: History<'_>, source: &Attr, options: RestoreOptions) -> FsResult<Self> {
         let ino = InodeNo(source.ino);
-        if options.reopen || options.is_copy || !matches!(ino.class(), InodeClass::Snapshot(_)) {
+        if options.is_copy || !matches!(ino.class(), InodeClass::Snapshot(_)) {
             return Ok(Self::default());
         }
 
         let blocks = history.client.snapshot_blocks(history.cred, ino).await?.into_iter().collect();
-        Ok(Self { blocks, ..Self::default() })
+        Ok(Self { blocks, keeps_closed: !options.reopen, ..Self::default() })
     }
 
     /// Call it before a removal that may bypass the trash.
     pub async fn remember(&mut self, history: History<'_>, live: &Attr, guards: &Guards) -> FsResult<()> {
-        if !self.blocks.is_empty() {
+        if self.keeps_closed {
             self.removed.insert(live.ino, (history.access_model(live).await?, guards.clone()));
         }
         Ok(())
     }
 
     fn live_number(&self, source: &Attr) -> Option<InodeNo> {
+        if let InodeClass::Trash(ino) = InodeNo(source.ino).class() {
+            return Some(ino);
+        }
+
         let block = self.blocks.get(&(source.ino >> 32))?;
         Some(InodeNo(block << 32 | source.ino & u64::from(u32::MAX)))
     }
@@ -68,8 +78,12 @@ impl Originals {
         Ok(None)
     }
 
-    /// What guards each name of an original. Empty: it has left the trash.
+    /// What guards each name of an original. Empty: it has left the trash, or may be opened.
     pub async fn places(&self, history: History<'_>, source: &Attr) -> FsResult<Vec<Guards>> {
+        if !self.keeps_closed {
+            return Ok(Vec::new());
+        }
+
         let Some(ino) = self.live_number(source) else { return Ok(Vec::new()) };
         if let Some((_, guards)) = self.removed.get(&ino.get()) {
             return Ok(vec![guards.clone()]);
@@ -83,28 +97,25 @@ impl Originals {
 
         let mut places = Vec::new();
         for place in report.places {
-            places.push(self.guards_of(history, place.ancestors).await?);
+            places.push(self.guards_of(history, &place.ancestors).await?);
         }
         Ok(places)
     }
 
     /// What guards the names in a live directory. As for [`Self::places`], the session's root does not count.
     pub async fn guards_in(&self, history: History<'_>, dir: InodeNo) -> FsResult<Guards> {
-        if self.blocks.is_empty() || dir == InodeNo::ROOT {
+        if self.blocks.is_empty() {
             return Ok(Guards::default());
         }
 
-        let query = TreeQuery { ino: dir.get(), ..TreeQuery::default() };
-        let mut report = history.ask(Topic::Places, query).await?.unwrap_or_default();
-        let mut directories = report.places.pop().unwrap_or_default().ancestors;
-        directories.push(dir.get());
-        self.guards_of(history, directories).await
+        let directories = path_to(history, dir).await?;
+        self.guards_of(history, &directories).await
     }
 
-    async fn guards_of(&self, history: History<'_>, directories: Vec<u64>) -> FsResult<Guards> {
+    async fn guards_of(&self, history: History<'_>, directories: &[u64]) -> FsResult<Guards> {
         let mut guards = Guards::default();
         for dir in directories {
-            if let Some(permissions) = self.permissions(history, InodeNo(dir)).await? {
+            if let Some(permissions) = self.permissions(history, InodeNo(*dir)).await? {
                 guards = guards.with(permissions);
             }
         }
@@ -121,6 +132,25 @@ impl Originals {
         self.directories.lock().insert(dir, found.clone());
         Ok(found)
     }
+}
+
+/// The directories above those names of a live inode that the user can get to, without the session's root. The
+/// masters report only the first few places.
+async fn ancestors_of_names(history: History<'_>, ino: InodeNo) -> FsResult<Vec<Vec<u64>>> {
+    let query = TreeQuery { ino: ino.get(), ..TreeQuery::default() };
+    let report = history.ask(Topic::Places, query).await?.unwrap_or_default();
+    Ok(report.places.into_iter().map(|place| place.ancestors).collect())
+}
+
+/// A live directory and those above it, without the session's root.
+async fn path_to(history: History<'_>, dir: InodeNo) -> FsResult<Vec<u64>> {
+    if dir == InodeNo::ROOT {
+        return Ok(Vec::new());
+    }
+
+    let mut directories = ancestors_of_names(history, dir).await?.pop().unwrap_or_default();
+    directories.push(dir.get());
+    Ok(directories)
 }
 
 fn is_out_of_reach(code: ErrorCode) -> bool {
