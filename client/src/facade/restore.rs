@@ -120,6 +120,15 @@ impl Inode {
         Ok(self.query_tree(topic).await?.snapshots.into_iter().filter_map(with_inode).collect())
     }
 
+    /// Whether two regular files refer to the same stored bytes, as a clone and its source do. It reads no data.
+    pub async fn shares_data_with(&self, other: &Self) -> FsResult<bool> {
+        let fs = self.fs.clone();
+        let own = self.attr;
+        let other = other.attr;
+        let differs = to_completion(async move { fs.history().data_differs(&own, &other).await }).await?;
+        Ok(!differs)
+    }
+
     /// Makes this directory equal to a snapshot of another one, by reference. It removes what the snapshot lacks.
     pub async fn clone_tree(&self, snapshot: &Self) -> FsResult<Restored> {
         let fs = self.fs.clone();

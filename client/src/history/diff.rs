@@ -120,7 +120,7 @@ impl History<'_> {
         self.data_differs(old, new).await
     }
 
-    pub(super) async fn data_differs(self, old: &Attr, new: &Attr) -> FsResult<bool> {
+    pub(crate) async fn data_differs(self, old: &Attr, new: &Attr) -> FsResult<bool> {
         let target_of = |link: &Attr| self.client.readlink(InodeNo(link.ino));
         match old.kind() {
             Kind::File => Ok(self.slices(old).await? != self.slices(new).await?),

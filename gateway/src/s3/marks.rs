@@ -23,7 +23,8 @@ async fn mark(own: &FileSystem, ino: u64, change: MarkCopy) {
 
 /// `file` has the key, or is about to.
 pub async fn mark_twin(tenants: &Tenants, file: &Attr, twin: &Attr) -> FsResult<()> {
-    mark(tenants.own_fs().await?, twin.ino, MarkCopy { original: file.ino, is_part: false }).await;
+    let change = MarkCopy { original: file.ino, ..MarkCopy::default() };
+    mark(tenants.own_fs().await?, twin.ino, change).await;
     Ok(())
 }
 
@@ -31,7 +32,7 @@ pub async fn mark_twin(tenants: &Tenants, file: &Attr, twin: &Attr) -> FsResult<
 /// until the draft has its name, so a completion that fails has nothing to undo.
 pub async fn mark_parts(tenants: &Tenants, draft: &Attr, parts: Vec<u64>) -> FsResult<()> {
     let own = tenants.own_fs().await?;
-    let change = MarkCopy { original: draft.ino, is_part: true };
+    let change = MarkCopy { original: draft.ino, is_part: true, ..MarkCopy::default() };
     futures::stream::iter(parts).for_each_concurrent(PARALLEL_MARKS, |ino| mark(own, ino, change)).await;
     Ok(())
 }

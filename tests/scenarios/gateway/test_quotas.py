@@ -7,8 +7,9 @@ import pytest
 from botocore.exceptions import ClientError
 
 from harness.basics import MIB, wait_for
+from harness.calls import write_synced
 
-from .site import Bucket, fails
+from .site import Bucket, User, fails, further_gateway, start_site
 
 DATA = bytes(3 * MIB)
 
@@ -132,3 +133,23 @@ def test_the_console_shows_the_name_of_a_quotas_owner(site, admin, bucket):
     site.dfs("quota", "set", f"/{bucket.name}", "--user", 0, "--bytes", "1000")
     response = admin.api("PUT", "content", bytes(2000), path=f"/{bucket.name}/key")
     assert f"user root's quota of 1000 bytes on /{bucket.name}" in response.data.decode()
+
+
+def test_versions_from_level_7_come_to_count_once_if_they_share_their_data(sandbox):
+    site = start_site(sandbox, settings={"initial_level": 7})
+    bucket = Bucket(User(site, "admin")).versioned()
+    for key in ("dir/key", "edited"):
+        bucket.write(key, DATA)
+    site.dfs("quota", "set", f"/{bucket.name}", "--bytes", "1GiB")
+
+    edited = bucket.dir / "edited"
+    before = edited.stat()
+    write_synced(edited, DATA)
+    os.utime(edited, ns=(before.st_atime_ns, before.st_mtime_ns))
+
+    site.dfs("cluster", "upgrade")
+    with further_gateway(site, lifecycle_day_s=1):
+        archive = bucket.dir / ".dfs-uploaded"
+        wait_for("the archive is walked", lambda: os.getxattr(archive, "trusted.s3.archive.v1") != b"1")
+    counts(site, bucket, 9)
+    site.dfs("fsck")

@@ -1,4 +1,5 @@
-//! The periodic pass over all buckets, for lifecycle rules, abandoned uploads and default retentions.
+//! The periodic pass over all buckets, for lifecycle rules, abandoned uploads, default retentions and unmarked
+//! twins.
 //!
 //! The gateway finds the buckets on its own account. It deletes objects as an identity of the user who stored
 //! the rules, so the masters apply that user's permissions, and the audit log names it.
@@ -9,7 +10,7 @@ use crate::Gateway;
 use crate::files::found;
 use crate::identities::{self, Identity};
 use crate::s3::Store;
-use crate::s3::bucket::{Bucket, OPEN_SETTINGS};
+use crate::s3::bucket::{Bucket, OPEN_SETTINGS, Versioning};
 use crate::s3::errors::{Result, refuse};
 use crate::s3::multipart::{Staging, is_expired, remove_orphaned_charges};
 use crate::s3::record::Record;
@@ -17,14 +18,23 @@ use crate::sorted_dirs::{SortedDirs, child, without_slash};
 use dfs_client::{FsResult, InodeNo};
 use std::collections::BTreeSet;
 use std::time::Duration;
+use tokio::sync::mpsc::{self, Sender};
 
 const PASSES_PER_DAY: u32 = 24;
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// A gateway that restarts often must still make its passes.
 const FIRST_PASS_MAX: Duration = Duration::from_secs(60);
+/// The versioned buckets that wait for a look at their twins. Any others come with a later pass.
+const QUEUED_BUCKETS_MAX: usize = 4096;
 
 /// It never returns.
 pub async fn sweep(gateway: &Gateway) {
+    // The walk of a large archive must not hold up the rules and the retentions.
+    let (versioned, queue) = mpsc::channel(QUEUED_BUCKETS_MAX);
+    tokio::join!(make_passes(gateway, &versioned), crate::s3::versions::mark_twins(gateway, queue));
+}
+
+async fn make_passes(gateway: &Gateway, versioned: &Sender<InodeNo>) {
     let config = &gateway.config;
     let interval = (Duration::from_secs(config.lifecycle_day_s) / PASSES_PER_DAY)
         .clamp(INTERVAL_MIN, Duration::from_secs(config.upload_expiry_s));
@@ -32,7 +42,7 @@ pub async fn sweep(gateway: &Gateway) {
     tokio::time::sleep(interval.min(FIRST_PASS_MAX)).await;
     loop {
         if config.s3 != crate::config::OFF
-            && let Err(error) = pass(gateway).await
+            && let Err(error) = pass(gateway, versioned).await
         {
             tracing::warn!(%error, "cannot apply lifecycle rules and expire uploads");
         }
@@ -40,17 +50,22 @@ pub async fn sweep(gateway: &Gateway) {
     }
 }
 
-async fn pass(gateway: &Gateway) -> FsResult<()> {
+async fn pass(gateway: &Gateway, versioned: &Sender<InodeNo>) -> FsResult<()> {
     let tenants = &gateway.tenants;
     for (root, uids) in identities::users_by_root(&tenants.admin, &gateway.config.user()).await? {
-        if let Err(error) = found(sweep_root(gateway, root, &uids).await) {
+        if let Err(error) = found(sweep_root(gateway, root, &uids, versioned).await) {
             tracing::warn!(%error, %root, "cannot list an identity's buckets for their lifecycle rules");
         }
     }
     remove_orphaned_charges(tenants.own_fs().await?).await
 }
 
-async fn sweep_root(gateway: &Gateway, ino: InodeNo, uids: &BTreeSet<u32>) -> FsResult<()> {
+async fn sweep_root(
+    gateway: &Gateway,
+    ino: InodeNo,
+    uids: &BTreeSet<u32>,
+    versioned: &Sender<InodeNo>,
+) -> FsResult<()> {
     let tenants = &gateway.tenants;
     let root = tenants.own_fs().await?.inode_by_number(ino).await?;
 
@@ -60,6 +75,9 @@ async fn sweep_root(gateway: &Gateway, ino: InodeNo, uids: &BTreeSet<u32>) -> Fs
 
         let swept = async {
             let bucket = Bucket::load(name, dir, &tenants.own_attributes).await?;
+            if bucket.versioning != Versioning::Off {
+                let _unless_full = versioned.try_send(InodeNo(bucket.dir.attr().ino));
+            }
             sweep_bucket(gateway, ino, &bucket, uids).await
         };
         if let Err(error) = swept.await {

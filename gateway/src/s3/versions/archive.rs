@@ -5,13 +5,13 @@
 //! them, and the gateway corrects the top on its own account.
 
 use super::label::Label;
+use super::unmarked::archive_value;
 use crate::files::found;
 use crate::s3::Store;
 use crate::s3::acl::{ALL, Access, Place, SEARCH, WRITE};
 use crate::s3::bucket::{ARCHIVE_NAME, Bucket, Versioning};
 use crate::s3::errors::{Result, refuse};
 use crate::s3::slot::Slot;
-use bytes::Bytes;
 use dfs_client::bucket_marks::ARCHIVE_XATTR;
 use dfs_client::v1::SetAttr;
 use dfs_client::v1::tree_change::Op;
@@ -88,12 +88,8 @@ impl Store<'_> {
             format!("{}-{:016x}", dfs_client::TEMPORARY_PREFIX, rand::random::<u64>()).into_bytes();
         let top = bucket.dir.make_dir_with_mode(&temporary, 0o700).await?;
         let steps = async {
-            self.gateway
-                .tenants
-                .own_inode(&top)
-                .await?
-                .set_xattr(ARCHIVE_XATTR, Some(Bytes::from_static(b"1")))
-                .await?;
+            let value = archive_value(top.attr(), self.fs.feature_level());
+            self.gateway.tenants.own_inode(&top).await?.set_xattr(ARCHIVE_XATTR, Some(value)).await?;
             top.set_xattr(dfs_proto::posix::acl::DEFAULT, None).await?;
             if top.attr().versions > 0 {
                 top.change_tree(Op::SetVersions(0)).await?;

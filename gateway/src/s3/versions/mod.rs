@@ -17,9 +17,11 @@ pub mod label;
 mod listing;
 mod removal;
 mod twins;
+mod unmarked;
 
 pub use archive::correct_archive;
 pub use history::{History, stored_label};
+pub use unmarked::mark_twins;
 
 use super::Store;
 use super::acl::Place;

@@ -32,6 +32,9 @@ pub fn mark(s: &mut ApplyContext<'_>, by: &Caller<'_>, mut copy: Inode, op: Mark
     if copy.copy_of == Some(original.ino()) {
         return Ok(());
     }
+    if has_changed(&copy, op.copy_version) || has_changed(&original, op.original_version) {
+        return refused(ErrorCode::ErrorConflict, "one of the files has changed");
+    }
 
     // What has no name is left over from a request that has failed.
     let former_original = find(&s.tx, copy.copy_of)?;
@@ -59,6 +62,11 @@ pub fn mark(s: &mut ApplyContext<'_>, by: &Caller<'_>, mut copy: Inode, op: Mark
     s.tx.put_inode(&copy);
     s.tx.put_inode(&original);
     Ok(())
+}
+
+/// A prepared commit counts as a change, because its confirmation ends no mark.
+const fn has_changed(inode: &Inode, version: u64) -> bool {
+    version != 0 && (inode.attr.version != version || inode.prepared.is_some())
 }
 
 fn find(tx: &Tx<'_>, ino: Option<InodeNo>) -> io::Result<Option<Inode>> {

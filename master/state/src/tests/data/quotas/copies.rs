@@ -3,7 +3,11 @@
 use super::*;
 
 pub fn mark(w: &World, cred: &Cred, copy: u64, original: u64, is_part: bool) -> FsResult<()> {
-    w.mutate(cred, Change::MarkCopy(v1::MarkCopy { original, is_part }).on(InodeNo(copy))).map(drop)
+    w.mutate(
+        cred,
+        Change::MarkCopy(v1::MarkCopy { original, is_part, ..Default::default() }).on(InodeNo(copy)),
+    )
+    .map(drop)
 }
 
 fn clone(w: &World, from: u64, to: u64) {
@@ -116,6 +120,28 @@ fn an_edit_needs_room_for_both_and_that_is_predicted() {
     limit(&b.w, b.dir, Account::All, Some(120)).unwrap();
     write(&b.w, b.original, 0, 1).unwrap();
     assert_eq!(b.used(), 120);
+}
+
+#[test]
+fn files_that_were_compared_are_marked_only_while_they_are_unchanged() {
+    let b = Bucket::new();
+    limit(&b.w, b.dir, Account::All, Some(120)).unwrap();
+    let twin = b.w.make(&root(), b.dir, "twin", Kind::File, 0o666).unwrap().ino;
+    clone(&b.w, b.original, twin);
+
+    let compare = || {
+        let [copy_version, original_version] = [twin, b.original].map(|ino| b.w.attr(ino).unwrap().version);
+        let mark = v1::MarkCopy { original: b.original, is_part: false, copy_version, original_version };
+        Change::MarkCopy(mark).on(InodeNo(twin))
+    };
+    for changed in [twin, b.original] {
+        let mark = compare();
+        write(&b.w, changed, 0, 1).unwrap();
+        assert_eq!(code(b.w.mutate(&root(), mark)), ErrorCode::ErrorConflict);
+    }
+
+    b.w.mutate(&root(), compare()).unwrap();
+    assert_eq!(b.used(), 60);
 }
 
 #[test]
