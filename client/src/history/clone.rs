@@ -140,13 +140,13 @@ impl History<'_> {
         turns: &Turns,
     ) -> FsResult<(InodeNo, Option<Shortcoming>)> {
         let shared = turns.read().await;
-        match self.clone_once(model, target, replaces).await {
+        match Box::pin(self.clone_once(model, target, replaces)).await {
             Err(error) if is_crowded_out(&error) => drop(shared),
             cloned => return cloned,
         }
 
         let _alone = turns.write().await;
-        self.clone_once(model, target, replaces).await
+        Box::pin(self.clone_once(model, target, replaces)).await
     }
 
     async fn clone_once(

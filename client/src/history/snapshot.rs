@@ -279,7 +279,7 @@ impl Restore<'_> {
         }
 
         if !self.links.contains_key(&source.ino)
-            && let Some(ino) = self.link_survivor(pair).await?
+            && let Some(ino) = Box::pin(self.link_survivor(pair)).await?
         {
             self.note_file(
                 pair,

@@ -23,7 +23,7 @@ impl Survivors<'_> {
     /// The live inode of `source`, if it is unchanged and may get all these names. Each has what guards it after
     /// the restore.
     pub async fn find(&self, source: &Attr, names: &[(&Target, Guards)]) -> FsResult<Option<InodeNo>> {
-        match self.examine(source, names).await {
+        match Box::pin(self.examine(source, names)).await {
             Err(error) if is_out_of_reach(error.code) => Ok(None),
             found => found,
         }
