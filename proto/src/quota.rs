@@ -97,10 +97,10 @@ impl v1::QuotaRefusal {
             (Some(account), _) => format!("{account}'s"),
         };
 
-        let kind = if self.is_default { "default quota" } else { "quota" };
+        let default = if self.is_default { " default" } else { "" };
         let limit = self.unit().show(self.limit);
         let left = self.unit().show(self.left);
-        let text = format!("{whose} {kind} of {limit} on {} has {left} left", self.place);
+        let text = format!("{whose}{default} quota of {limit} on {} has {left} left", self.place);
         if self.unnamed_bytes == 0 {
             return text;
         }
