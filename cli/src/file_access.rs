@@ -17,10 +17,9 @@ use std::sync::atomic::AtomicBool;
 use tokio::sync::OnceCell;
 
 pub use dfs_client::tree::join;
+pub use dfs_proto::limits::SYMLINKS_MAX;
 
 const BATCH_ENTRIES: usize = 1 << 14;
-/// As Linux's MAXSYMLINKS.
-pub const SYMLINKS_MAX: usize = 40;
 
 /// A connected client and the credentials that it uses.
 #[derive(Clone)]

@@ -3,6 +3,7 @@
 //! Others may own its parent or write to it. So it is checked through its descriptor, and files must be
 //! reached only through that: a later rename or symlink changes nothing.
 
+use dfs_proto::limits::SYMLINKS_MAX;
 use rustix::fs::{self, Mode, OFlags};
 use rustix::io::Errno;
 use std::fs::File;
@@ -13,8 +14,6 @@ use std::path::{Component, Path, PathBuf};
 /// FUSE, NFS, CIFS and SMB2 in linux/magic.h. Closing a file there may wait for a server, and every child
 /// process of a mount closes the mount's files.
 const REMOTE_TYPES: [u32; 4] = [0x6573_5546, 0x6969, 0xff53_4d42, 0xfe53_4d42];
-/// As in the kernel.
-const SYMLINKS_MAX: usize = 40;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PrivateDirError {

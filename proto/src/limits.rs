@@ -5,6 +5,8 @@
 pub const NAME_MAX: usize = 255;
 /// The longest path and the longest symlink text.
 pub const PATH_MAX: usize = 4096;
+/// The most symlinks that one path may lead through, as in Linux.
+pub const SYMLINKS_MAX: usize = 40;
 /// The longest extended attribute name.
 pub const XATTR_NAME_MAX: usize = 255;
 /// The longest extended attribute value.

@@ -65,7 +65,7 @@ pub use ops::namespace::{adoption, storage_policy, trash};
 pub use ops::object_lock;
 pub use ops::restore::room;
 pub use query::{
-    access_of_holder, acls_of, check_open, layout, names_shown, prefetched_layouts, query, query_below,
+    access_of_holder, acls_of, check_open, layout, prefetched_layouts, query, query_below, resolve_path,
     skip_later_names,
 };
 pub use read::*;

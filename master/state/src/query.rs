@@ -1,10 +1,15 @@
 //! Queries: read-only client requests, answered from the applied state.
 
+mod path;
+
+pub use path::resolve_path;
+
 use super::access::view_scope;
 use super::context::{directory, find_dentry};
 use super::history::{changes, views};
 use super::keys;
 use super::kv::{Kv, Tx, at_one_moment};
+use super::ops::chunks::locations::chunk_access;
 use super::ops::data::slices;
 use super::ops::mirrors;
 use super::ops::namespace::xattr;
@@ -12,17 +17,16 @@ use super::permissions::{self, EXEC, READ, acl};
 use super::rows::{Inode, OpResult, answered, corrupt, decode, number, refused};
 use bytes::Bytes;
 use dfs_proto::limits::{
-    DIR_PAGE_MAX, FILE_SIZE_MAX, GET_CHUNKS_MAX, INODES_BESIDE, LAYOUT_SLICES_MAX, NAME_MAX, PATH_MAX,
+    DIR_PAGE_MAX, FILE_SIZE_MAX, GET_CHUNKS_MAX, INODES_BESIDE, LAYOUT_SLICES_MAX, NAME_MAX,
 };
 use dfs_proto::posix::attr::FLAG_APPEND;
 use dfs_proto::posix::dir_cookie;
 use dfs_proto::tree::{InodeClass, SNAPSHOTS_DIR};
 use dfs_proto::v1::answer::Body;
-use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::v1::query::Op;
 use dfs_proto::v1::tree_query::Topic;
-use dfs_proto::v1::{self, Attr, ChunkAccess, ChunkState, Cred, ErrorCode, Kind};
-use dfs_proto::{ByteLen, ByteOffset, ChunkId, FsResult, InodeNo, NodeId};
+use dfs_proto::v1::{self, Attr, Cred, ErrorCode, Kind};
+use dfs_proto::{ByteLen, ByteOffset, ChunkId, FsResult, InodeNo};
 use std::collections::BTreeSet;
 use std::io;
 use std::ops::ControlFlow;
@@ -49,7 +53,11 @@ pub fn query(kv: &dyn Kv, cred: &Cred, query: &v1::Query) -> io::Result<v1::Answ
 
 /// As [`query()`], for a session whose root is this directory.
 pub fn query_below(kv: &dyn Kv, root: InodeNo, cred: &Cred, query: &v1::Query) -> io::Result<v1::Answer> {
-    let body = match answered(views::read(kv, |kv| answer(kv, root, cred, query)))? {
+    answer_of(views::read(kv, |kv| answer(kv, root, cred, query)))
+}
+
+fn answer_of(result: OpResult<Body>) -> io::Result<v1::Answer> {
+    let body = match answered(result)? {
         Ok(body) => body,
         Err(error) => Body::Failure(error.into()),
     };
@@ -103,7 +111,7 @@ fn answer(kv: &dyn Kv, root: InodeNo, cred: &Cred, query: &v1::Query) -> OpResul
             permissions::require(tx, cred, &inode, op.mask & 7)?;
             Ok(entry(&inode))
         }
-        Some(Op::ResolvePath(op)) => reader.resolve(cred, &op.path).map(|inode| entry(&inode)),
+        Some(Op::ResolvePath(op)) => reader.resolve(cred, op, &mut Vec::new()).map(|inode| entry(&inode)),
         None => refused(ErrorCode::ErrorNotSupported, "this master does not support the query"),
     }
 }
@@ -172,30 +180,6 @@ impl<'k> Reader<'k> {
     fn named(&self, ino: InodeNo) -> OpResult<Inode> {
         let inode = self.tx.find_inode(ino)?;
         Ok(inode.ok_or_else(|| corrupt(&keys::inode(ino), "named, but not there"))?)
-    }
-
-    /// Resolves an absolute path without following symlinks: one in the middle is ENOTDIR, and one at the end
-    /// is returned.
-    fn resolve(&self, cred: &Cred, path: &[u8]) -> OpResult<Inode> {
-        if path.len() > PATH_MAX {
-            return Err(ErrorCode::ErrorNameTooLong.into());
-        }
-        if path.first() != Some(&b'/') {
-            return refused(ErrorCode::ErrorInvalid, "the path is not absolute");
-        }
-
-        let mut inode = self.tx.inode(self.root)?;
-        for name in path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()) {
-            if !inode.is_dir() {
-                return Err(ErrorCode::ErrorNotDir.into());
-            }
-            inode = self.step(cred, inode, name)?;
-        }
-
-        if path.ends_with(b"/") && !inode.is_dir() {
-            return Err(ErrorCode::ErrorNotDir.into());
-        }
-        Ok(inode)
     }
 
     fn read_dir(&self, cred: &Cred, op: &v1::ReadDir) -> OpResult<Body> {
@@ -344,59 +328,6 @@ fn get_chunks(tx: &Tx<'_>, op: &v1::GetChunks) -> OpResult<Body> {
     }
 
     Ok(Body::Chunks(v1::Chunks { chunks }))
-}
-
-/// Where a chunk lives, without a token.
-pub fn chunk_access(tx: &Tx<'_>, state: &ChunkState) -> io::Result<ChunkAccess> {
-    let mut replicas = Vec::with_capacity(state.nodes.len());
-    for node in state.nodes.iter().copied().map(NodeId) {
-        let row = tx
-            .find_node(node)?
-            .ok_or_else(|| corrupt(&keys::node(node), "holds a replica, but is not there"))?;
-        replicas.push(v1::Replica { node: row.node, address: row.address, host: row.host, disks: 0 });
-    }
-
-    Ok(ChunkAccess {
-        chunk: state.chunk,
-        epoch: state.epoch,
-        replicas,
-        token: Bytes::new(),
-        ranges: Vec::new(),
-        capacity: state.capacity,
-        sealed: state.phase() == Phase::Sealed,
-        length: state.committed,
-        wanted_replicas: state.wanted_replicas,
-        form: state.form,
-        nonce: state.nonce,
-        class: state.class,
-        key: (state.data_key != 0).then(|| v1::DataKey { id: state.data_key, ..v1::DataKey::default() }),
-    })
-}
-
-/// The directories whose entries determine a response. A client's asynchronous operations on them may have
-/// outdated it.
-///
-/// # Errors
-/// The store's.
-pub fn names_shown(kv: &dyn Kv, root: InodeNo, request: &v1::query::Op) -> io::Result<Vec<InodeNo>> {
-    match request {
-        Op::Lookup(op) => Ok(vec![InodeNo(op.parent)]),
-        Op::ReadDir(op) => Ok(vec![InodeNo(op.ino)]),
-        Op::ResolvePath(op) => {
-            let mut dirs = vec![root];
-            let Ok(reader) = Reader::new(kv, root) else { return Ok(dirs) };
-            let names = op.path.split(|byte| *byte == b'/').filter(|name| !name.is_empty());
-            // A path has at most as many components as bytes.
-            for (dir, name) in (0..PATH_MAX).zip(names) {
-                match find_dentry(&reader.tx, &reader.hash_key, dirs[dir], name)? {
-                    Some(entry) if entry.kind == Kind::Dir as i32 => dirs.push(InodeNo(entry.ino)),
-                    _ => break,
-                }
-            }
-            Ok(dirs)
-        }
-        _ => Ok(Vec::new()),
-    }
 }
 
 /// The slices of a file range and the locations of their chunks, without tokens, for the response to an open.

@@ -66,10 +66,8 @@ pub fn mounted_on(place: &Path) -> io::Result<Option<Mount>> {
 /// The dfs that is mounted on a path. It sends no request to that mount, which may have no process.
 #[must_use]
 pub fn find_dfs(named: &Path) -> Option<Mount> {
-    const SYMLINKS_MAX: usize = 40;
-
     let mut place = std::path::absolute(named).ok()?;
-    for _ in 0..SYMLINKS_MAX {
+    for _ in 0..dfs_proto::limits::SYMLINKS_MAX {
         let parent = place.parent()?.canonicalize().ok()?;
         place = parent.join(place.file_name()?);
         if let Some(mount) = mounted_on(&place).ok()? {

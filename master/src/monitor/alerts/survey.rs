@@ -154,7 +154,8 @@ impl<'k> Survey<'k> {
 
     fn directory(&self, path: &[u8]) -> io::Result<Option<Attr>> {
         let path = Bytes::copy_from_slice(if path.is_empty() { b"/" } else { path });
-        let resolve = v1::Query { op: Some(query::Op::ResolvePath(v1::ResolvePath { path })) };
+        let resolve =
+            v1::Query { op: Some(query::Op::ResolvePath(v1::ResolvePath { path, ..Default::default() })) };
         Ok(match state::query(self.kv, &Cred::default(), &resolve)?.body {
             Some(Body::Entry(entry)) => entry.attr.filter(|attr| attr.kind() == Kind::Dir),
             _ => None,

@@ -5,6 +5,7 @@ mod callbacks;
 pub mod compound;
 mod confirmation;
 mod holds;
+mod paths;
 mod trash;
 
 pub use confirmation::{Confirmation, reserves_quota};
@@ -457,33 +458,16 @@ fn query_if_current(
 /// change asynchronously. The leases are checked before the state is read: a session that has returned its
 /// lease has had all its operations applied.
 fn query_with_directory(link: &SessionLink, cred: &Cred, query: &Query) -> (Answer, Option<InodeNo>) {
-    let dirs = || match &query.op {
-        Some(op) => state::names_shown(&*link.namespace.kv(), link.rule.root(), op),
-        None => Ok(Vec::new()),
+    let dir = match &query.op {
+        Some(query::Op::ResolvePath(op)) => return paths::resolve(link, cred, op),
+        Some(query::Op::Lookup(op)) => InodeNo(op.parent),
+        Some(query::Op::ReadDir(op)) => InodeNo(op.ino),
+        _ => return (run_query(link, cred, query), None),
     };
-    let broken =
-        |error| (failed(store_failed("finding the directories whose names a query returns", &error)), None);
 
-    let mut before = match dirs() {
-        Ok(before) => before,
-        Err(error) => return broken(error),
-    };
-    for _ in 0..LOOKS {
-        let hidden = |dir: &&InodeNo| link.namespace.tables().leases.is_hidden(link.session, **dir);
-        if let Some(dir) = before.iter().find(hidden) {
-            return (failed(ErrorCode::ErrorUnavailable), Some(*dir));
-        }
-
-        let answer = run_query(link, cred, query);
-        // A path may lead elsewhere by now.
-        match dirs() {
-            Ok(after) if after == before => return (answer, None),
-            Ok(after) => before = after,
-            Err(error) => return broken(error),
-        }
+    if link.namespace.tables().leases.is_hidden(link.session, dir) {
+        return (failed(ErrorCode::ErrorUnavailable), Some(dir));
     }
-
-    // The directories on the path keep being renamed. This response is as good as any other at this moment.
     (run_query(link, cred, query), None)
 }
 

@@ -344,7 +344,7 @@ fn paths_are_resolved_without_following_symlinks() {
     let file = w.make(&root(), dir.ino, "f", File, 0o644).unwrap();
     let link = w.make(&root(), ROOT, "l", Symlink, 0).unwrap();
     let resolve = |cred: &Cred, path: &str| {
-        let op = v1::ResolvePath { path: path.to_owned().into() };
+        let op = v1::ResolvePath { path: path.to_owned().into(), ..Default::default() };
         w.ask(cred, v1::query::Op::ResolvePath(op)).map(|body| attr_of(body).ino)
     };
     assert_eq!(resolve(&root(), "/").unwrap(), ROOT);
@@ -355,6 +355,37 @@ fn paths_are_resolved_without_following_symlinks() {
     assert_eq!(code(resolve(&root(), "d")), ErrorCode::ErrorInvalid);
     assert_eq!(code(resolve(&user(5), "/d/f")), ErrorCode::ErrorAccess);
     assert_eq!(code(resolve(&root(), "/d/none")), ErrorCode::ErrorNotFound);
+}
+
+#[test]
+fn symlinks_are_followed_on_request() {
+    use v1::resolve_path::Follow;
+
+    let w = World::new();
+    let dir = w.make(&root(), ROOT, "d", Dir, 0o755).unwrap().ino;
+    let file = w.make(&root(), dir, "f", File, 0o644).unwrap().ino;
+    let public = w.make(&root(), ROOT, "tmp", Dir, 0o1777).unwrap().ino;
+    let link = |cred: &Cred, parent, name, target: &'static str| {
+        w.create(cred, v1::Create { target: target.into(), ..new(parent, name, Symlink, 0o777) }).unwrap().ino
+    };
+    let latest = link(&root(), ROOT, "latest", "d/");
+    let relative = link(&root(), dir, "relative", "../../latest/f");
+    link(&root(), dir, "absolute", "/d/relative");
+    link(&root(), dir, "loop", "loop");
+    link(&user(5), public, "planted", "/d/f");
+
+    let resolve = |cred: &Cred, path: &'static str, follow: Follow| {
+        let op = v1::ResolvePath { path: path.into(), follow: follow.into() };
+        w.ask(cred, v1::query::Op::ResolvePath(op)).map(|body| attr_of(body).ino)
+    };
+    assert_eq!(resolve(&root(), "/latest/absolute", Follow::All).unwrap(), file);
+    assert_eq!(resolve(&root(), "/latest/relative", Follow::Parents).unwrap(), relative);
+    assert_eq!(resolve(&root(), "/latest", Follow::Parents).unwrap(), latest);
+    assert_eq!(resolve(&root(), "/latest/", Follow::Parents).unwrap(), dir);
+    assert_eq!(code(resolve(&root(), "/d/relative/", Follow::All)), ErrorCode::ErrorNotDir);
+    assert_eq!(code(resolve(&root(), "/d/loop", Follow::All)), ErrorCode::ErrorLoop);
+    assert_eq!(resolve(&user(5), "/tmp/planted", Follow::All).unwrap(), file);
+    assert_eq!(code(resolve(&user(6), "/tmp/planted", Follow::All)), ErrorCode::ErrorAccess);
 }
 
 #[test]

@@ -5,11 +5,11 @@
 //!                  epoch 1               epoch + 1               length = committed, live may fall to 0
 //! ```
 
+use super::locations::chunk_access;
 use crate::context::{ApplyContext, Caller};
 use crate::ops::chunks::forms;
 use crate::ops::data::prepared;
 use crate::ops::data::slices::note_idle;
-use crate::query::chunk_access;
 use crate::rows::{OpResult, refused};
 use crate::{keys, retention};
 use dfs_proto::encryption::stored_len;

@@ -4,4 +4,5 @@ pub(crate) mod compact;
 pub(crate) mod defragment;
 pub(crate) mod forms;
 pub(crate) mod lifecycle;
+pub(crate) mod locations;
 pub(crate) mod nodes;
