@@ -46,6 +46,9 @@ pub struct ClientConfig {
     pub flush_on_close: bool,
     /// Changes of names and attributes are durable when they return, as with mount(8)'s `dirsync`.
     pub sync_names: bool,
+    /// The client caches only the files that it has open, and no names. Each path then costs a query, but a
+    /// process that is killed delays only the users of its open files.
+    pub caches_only_open_files: bool,
 }
 
 impl ClientConfig {
@@ -72,6 +75,7 @@ impl Default for ClientConfig {
             nodiratime: false,
             flush_on_close: false,
             sync_names: false,
+            caches_only_open_files: false,
         }
     }
 }

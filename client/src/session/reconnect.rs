@@ -161,6 +161,7 @@ impl SessionState {
             locks,
             cluster_id: self.identity.cluster_id.clone(),
             takes_leases: true,
+            leases_only_open_files: false,
             read_leases: held.read,
             write_leases: held.write,
             range_leases: held.ranges,

@@ -72,6 +72,7 @@ pub struct Shared {
     /// The number by which other sessions know this one's inode 1. 0: unknown.
     pub root: AtomicU64,
     pub prepares: AtomicBool,
+    leases_only_open_files: bool,
     /// The cluster's feature level, as in a welcome.
     pub level: AtomicU32,
     pub uses_trash: AtomicBool,
@@ -103,6 +104,7 @@ impl Shared {
             name: config.name.clone(),
             host,
             operation_timeout: config.operation_timeout,
+            leases_only_open_files: config.caches_only_open_files,
             state: Mutex::new(state),
             window: Semaphore::new(limits::SESSION_WINDOW),
             reserve: Semaphore::new(limits::SESSION_RESERVE),
@@ -346,7 +348,7 @@ impl Shared {
     pub fn hello(&self) -> (u64, Hello) {
         let mut state = self.state();
         let hello = state.hello(&self.name, &self.host, self.env.clock.boot());
-        (state.connection.stream, hello)
+        (state.connection.stream, Hello { leases_only_open_files: self.leases_only_open_files, ..hello })
     }
 
     /// Refuses a leader of another cluster history (I11), before the client acts on anything that it sends.

@@ -128,7 +128,7 @@ fn check(link: &SessionLink, cred: &Cred, ino: InodeNo, kind: Kind) -> FsResult<
         return Err(FsError::new(code, "the lease table is full; recalling some leases"));
     }
 
-    if !ino.is_leasable() {
+    if !ino.is_leasable() || !link.accepts_lease(&link.namespace.tables(), ino) {
         return Err(FsError::new(ErrorCode::ErrorNoLocks, "this inode cannot be cached"));
     }
     Ok(attr)

@@ -4,6 +4,7 @@ use super::confinement::{AccessRule, Confinement};
 use super::opens::Access;
 use super::query_slice::QuerySlice;
 use super::state::Namespace;
+use super::tables::SessionTables;
 use crate::chunks::locations::Holder;
 use crate::chunks::write_quorum;
 use dfs_proto::v1::{Actor, Cred, ErrorCode, mutation};
@@ -37,6 +38,8 @@ pub struct SessionLink {
     /// Without a uid.
     pub actor: Actor,
     pub generation: u64,
+    /// See `Hello`.
+    pub leases_only_open_files: bool,
     pub(crate) replaced: watch::Receiver<u64>,
     /// Orders the session's asynchronous metadata operations: each holds it until it is queued for the log.
     pub async_order: Arc<tokio::sync::Mutex<()>>,
@@ -53,6 +56,11 @@ impl SessionLink {
         self.namespace.leader.master.level().is_ok_and(|level| level >= dfs_proto::FeatureLevel::V8)
     }
 
+    /// Whether the session's client accepts a lease on this inode.
+    pub fn accepts_lease(&self, tables: &SessionTables, ino: InodeNo) -> bool {
+        !self.leases_only_open_files || tables.opens.access(self.session, ino).is_some()
+    }
+
     pub fn new(
         namespace: Arc<Namespace>,
         session: SessionId,
@@ -60,6 +68,7 @@ impl SessionLink {
         actor: Actor,
         generation: u64,
         replaced: watch::Receiver<u64>,
+        leases_only_open_files: bool,
     ) -> Self {
         Self {
             namespace,
@@ -67,6 +76,7 @@ impl SessionLink {
             rule,
             actor,
             generation,
+            leases_only_open_files,
             replaced,
             async_order: Arc::default(),
             query_slice: QuerySlice::default(),

@@ -208,7 +208,16 @@ async fn attach(
         }
 
         let actor = refusals::actor_of(peer);
-        (Arc::new(SessionLink::new(Arc::clone(&namespace), session, rule, actor, generation, replaced)), last)
+        let link = SessionLink::new(
+            Arc::clone(&namespace),
+            session,
+            rule,
+            actor,
+            generation,
+            replaced,
+            hello.leases_only_open_files,
+        );
+        (Arc::new(link), last)
     };
     namespace.reclaim(last);
 

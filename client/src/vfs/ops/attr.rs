@@ -18,6 +18,10 @@ impl Client {
     /// ErrorNotFound, ErrorNotDir, ErrorAccess (no right to search the directory), and the session's.
     pub async fn lookup(&self, cred: &Cred, parent: InodeNo, name: &[u8]) -> FsResult<Attr> {
         check_name(name)?;
+        if self.inner.config.caches_only_open_files {
+            return self.inner.lookup_at_master(cred, parent, name).await;
+        }
+
         // The kernel looks a name up before it changes it.
         self.inner.lease_contended_dir(cred, parent).await;
 
@@ -419,7 +423,7 @@ impl ClientState {
         let ticket = self.cache.ticket();
         let query = v1::Lookup { parent: parent.get(), name: bytes::Bytes::copy_from_slice(name) };
         let layout_ticket = self.data.asking();
-        let layout = self.open_intent.is_likely();
+        let layout = self.open_intent.is_likely() && !self.config.caches_only_open_files;
         let more = v1::Compound { layout, ..v1::Compound::default() };
         let response = self.session.ask_with(cred, query::Op::Lookup(query), more).await;
 

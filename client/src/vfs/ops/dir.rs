@@ -3,8 +3,9 @@
 use crate::cache::Edition;
 use crate::vfs::{Client, ClientState, unexpected};
 use dfs_proto::posix::dir_cookie;
-use dfs_proto::v1::{self, Cred, answer, query};
+use dfs_proto::v1::{self, Cred, ErrorCode, answer, query};
 use dfs_proto::{FsResult, InodeNo, limits};
+use futures::future::try_join_all;
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
@@ -46,10 +47,40 @@ impl Client {
         max: u32,
         plus: bool,
     ) -> FsResult<v1::DirPage> {
+        if self.inner.config.caches_only_open_files {
+            return Box::pin(self.read_dir_uncached(cred, ino, cookie, max, plus)).await;
+        }
+
         let (mut page, _) = self.list_dir(cred, ino, cookie, max, plus).await?;
         for attr in page.entries.iter_mut().filter_map(|entry| entry.attr.as_mut()) {
             *attr = self.listed(*attr);
         }
+        Ok(page)
+    }
+
+    /// The leader omits the attributes of the files that other clients are writing, so this asks for each.
+    async fn read_dir_uncached(
+        &self,
+        cred: &Cred,
+        dir: InodeNo,
+        cookie: u64,
+        max: u32,
+        plus: bool,
+    ) -> FsResult<v1::DirPage> {
+        let max = max.clamp(1, limits::DIR_PAGE_MAX);
+        let (mut page, _) = self.inner.fetch_page(cred, dir, cookie, max, plus).await?;
+        let missing = page.entries.iter_mut().filter(|entry| plus && entry.attr.is_none());
+        let lookups = missing.map(|entry| async move {
+            match self.lookup(cred, dir, &entry.name).await {
+                Ok(attr) => entry.attr = Some(attr),
+                // It was removed meanwhile, or the caller may not search the directory.
+                Err(error) if matches!(error.code, ErrorCode::ErrorNotFound | ErrorCode::ErrorAccess) => {}
+                Err(error) => return Err(error),
+            }
+            Ok(())
+        });
+
+        try_join_all(lookups.collect::<Vec<_>>()).await?;
         Ok(page)
     }
 

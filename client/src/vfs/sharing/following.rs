@@ -82,7 +82,7 @@ impl ClientState {
 
     /// An earlier leader would recall the leases without asking their writers.
     fn may_speculate(&self) -> bool {
-        self.session.level() >= FeatureLevel::V8
+        self.session.level() >= FeatureLevel::V8 && !self.config.caches_only_open_files
     }
 
     /// Whether an inode is a file whose lease was refused or recalled, and that no program here writes.

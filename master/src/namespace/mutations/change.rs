@@ -260,6 +260,7 @@ impl Change {
         let mut grant = |tables: &mut SessionTables, ino: InodeNo, kind: Kind| {
             // A replaced stream cannot deliver a lease.
             let given = tables.serves(self.link.session, self.link.generation)
+                && self.link.accepts_lease(tables, ino)
                 && !tables.shared.is_shared(ino, now)
                 && (kind == Kind::Read || writable.contains(&ino))
                 && tables.leases.grant(self.link.session, ino, kind, self.seen);

@@ -136,6 +136,7 @@ async fn take_lease(link: &SessionLink, dir: InodeNo, is_watched: bool) -> Resul
         let may_wait = is_watched
             || (!tables.leases.is_hidden(session, dir) && tables.leases.is_hinted(session, dir, Kind::Read));
         may_wait
+            && link.accepts_lease(&tables, dir)
             && !tables.shared.is_shared(dir, link.namespace.now())
             && !tables.leases.is_full(session, dir)
     };

@@ -174,7 +174,7 @@ impl Opening {
         let mut granted = Vec::new();
         let may_have = |ino| {
             let mut tables = link.namespace.tables();
-            if !tables.serves(session, link.generation) {
+            if !tables.serves(session, link.generation) || !link.accepts_lease(&tables, ino) {
                 return false;
             }
             let grants = tables.leases.grant(session, ino, Kind::Read, seen);

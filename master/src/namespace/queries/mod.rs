@@ -399,6 +399,9 @@ fn try_answer(
             }
 
             let leases = lease_returned_inodes(link, query, &answer, seen, wait_policy)?;
+            if link.leases_only_open_files {
+                omit_stale_attrs(link, &mut answer, seen);
+            }
             if read.compound.layout {
                 compound::add_layout(link, &read.cred, &mut answer);
             }
@@ -409,6 +412,18 @@ fn try_answer(
             None => refuse(gone(InodeNo(open.ino)), reading),
         },
         ReadOp::Hold(hold) => Ok(Shown::new(hold_now(link, hold), seen)),
+    }
+}
+
+/// Other clients tell from a missing lease that a listed file's attributes may be stale.
+fn omit_stale_attrs(link: &SessionLink, answer: &mut Answer, seen: Clock) {
+    let Some(Body::DirPage(page)) = &mut answer.body else { return };
+    let leases = &link.namespace.tables().leases;
+    for entry in page.entries.iter_mut().filter(|entry| entry.kind() == v1::Kind::File) {
+        let ino = InodeNo(entry.ino);
+        if leases.is_hidden(link.session, ino) || leases.has_changed(link.session, ino, seen) {
+            entry.attr = None;
+        }
     }
 }
 
@@ -566,7 +581,7 @@ fn lease_returned_inodes(
 
     // The client is about to change this directory's entries one after another.
     let taken = match &query.op {
-        Some(Op::ReadDir(read)) if read.take => {
+        Some(Op::ReadDir(read)) if read.take && !link.leases_only_open_files => {
             Some(InodeNo(read.ino)).filter(|dir| write_grants::may_lease_directory(link, *dir))
         }
         _ => None,
@@ -615,7 +630,7 @@ fn lease_returned_inodes(
     }
 
     let now = link.namespace.now();
-    granted.retain(|ino| !tables.shared.is_shared(*ino, now));
+    granted.retain(|ino| link.accepts_lease(&tables, *ino) && !tables.shared.is_shared(*ino, now));
     let taken = taken
         .filter(|dir| !tables.shared.is_shared(*dir, now) || tables.leases.writer(*dir) == Some(session));
     let wanted = if taken.is_some() { Kind::Write } else { Kind::Read };

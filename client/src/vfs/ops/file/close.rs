@@ -169,13 +169,17 @@ impl Client {
             inner.finish_reading(ino);
         }
 
-        let hands_off = remains == AfterClose::Named && inner.is_handoff(&file);
+        let must_return_lease = inner.config.caches_only_open_files && inner.data.dirty(ino).is_some();
+        let hands_off = remains == AfterClose::Named && (must_return_lease || inner.is_handoff(&file));
         if inner.data.dirty(ino).is_none() && !hands_off {
             if remains != AfterClose::Open && file.state.written.load(Ordering::Relaxed) {
                 inner.recovery.baselines.forget(ino);
             }
             match remains {
                 AfterClose::Nothing => surrender(&inner.session, &inner.data, ino),
+                AfterClose::Named if inner.config.caches_only_open_files => {
+                    surrender(&inner.session, &inner.data, ino);
+                }
                 AfterClose::Named if !inner.keeps_lease(&file.state) => {
                     inner.session.downgrade_if_clean(ino, || inner.data.dirty(ino).is_none());
                 }
@@ -278,6 +282,7 @@ impl ClientState {
     pub(super) fn size_for_prepare(&self, ino: InodeNo) -> Option<u64> {
         let may_prepare = self.session.leases().may_write(ino)
             && self.session.may_prepare()
+            && !self.config.caches_only_open_files
             && !self.files.state(ino).is_some_and(|file| file.is_near_quota());
         // Only the master knows how much of a sparse file is allocated, once it has applied the commit.
         let plain = self.cache.last_attr(ino).filter(|attr| may_prepare && is_dense(attr) && attr.flags == 0);
