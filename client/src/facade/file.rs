@@ -4,7 +4,7 @@ use super::path::{self, READ, WRITE, at};
 use super::{FileSystem, READ_MAX, to_completion};
 use crate::{OpenFile, OpenFlags, Privileges};
 use bytes::Bytes;
-use dfs_proto::v1::{Attr, ErrorCode, Kind};
+use dfs_proto::v1::{Attr, Create, ErrorCode, Kind, SetAttr};
 use dfs_proto::{FsError, FsResult, InodeNo};
 use std::fmt;
 use std::sync::Arc;
@@ -44,6 +44,12 @@ impl OpenOptions {
         self
     }
 
+    /// Allows [`File::append`], also on an append-only file. Requires `write`.
+    pub fn append(mut self, append: bool) -> Self {
+        self.flags.append = append;
+        self
+    }
+
     /// Truncates an existing file to length 0. Requires `write`.
     pub fn truncate(mut self, truncate: bool) -> Self {
         self.flags.truncate = truncate;
@@ -68,6 +74,8 @@ impl OpenOptions {
     fn check(self) -> FsResult<()> {
         let why = if !self.flags.read && !self.flags.write {
             "the options must include read or write"
+        } else if !self.flags.write && self.flags.append {
+            "the option append requires write"
         } else if !self.flags.write && (self.flags.truncate || self.create || self.create_new) {
             "the options truncate, create and create_new require write"
         } else {
@@ -125,18 +133,16 @@ impl FileSystem {
 
     async fn open_inode(&self, path: &[u8], options: OpenOptions) -> FsResult<Arc<OpenFile>> {
         options.check()?;
-        let target = self.locate(path).await?.ok_or(ErrorCode::ErrorIsDir)?;
+        if self.follows_symlinks && !options.create && !options.create_new {
+            return self.open_found(&self.resolve(path).await?, options.flags).await;
+        }
+
+        let path =
+            if options.create_new { path.to_vec() } else { Box::pin(self.past_last_link(path)).await? };
+        let target = self.locate(&path).await?.ok_or(ErrorCode::ErrorIsDir)?;
         match self.lookup(&target).await {
             Ok(_) if options.create_new => Err(ErrorCode::ErrorExists.into()),
-            Ok(attr) => match attr.kind() {
-                Kind::File => {
-                    self.check_owner(&attr, options.flags)?;
-                    self.client.open(&self.cred, InodeNo(attr.ino), options.flags).await
-                }
-                Kind::Dir => Err(ErrorCode::ErrorIsDir.into()),
-                Kind::Symlink => Err(FsError::new(ErrorCode::ErrorLoop, "symlinks are not followed")),
-                _ => Err(FsError::new(ErrorCode::ErrorInvalid, "not a regular file")),
-            },
+            Ok(attr) => self.open_found(&attr, options.flags).await,
             Err(error)
                 if error.code == ErrorCode::ErrorNotFound && (options.create || options.create_new) =>
             {
@@ -144,10 +150,22 @@ impl FileSystem {
                     return Err(FsError::new(ErrorCode::ErrorIsDir, "a file's path must not end with '/'"));
                 }
                 // Always exclusive: a file that has appeared meanwhile must pass the checks above.
-                let create = target.create(Kind::File, options.mode, true);
+                let create = Create { umask: self.umask, ..target.create(Kind::File, options.mode, true) };
                 Ok(self.client.create_open(&self.cred, create, options.flags).await?.1)
             }
             Err(error) => Err(error),
+        }
+    }
+
+    async fn open_found(&self, attr: &Attr, flags: OpenFlags) -> FsResult<Arc<OpenFile>> {
+        match attr.kind() {
+            Kind::File => {
+                self.check_owner(attr, flags)?;
+                self.client.open(&self.cred, InodeNo(attr.ino), flags).await
+            }
+            Kind::Dir => Err(ErrorCode::ErrorIsDir.into()),
+            Kind::Symlink => Err(FsError::new(ErrorCode::ErrorLoop, "symlinks are not followed")),
+            _ => Err(FsError::new(ErrorCode::ErrorInvalid, "not a regular file")),
         }
     }
 }
@@ -211,6 +229,32 @@ impl File {
     pub async fn write_at(&self, offset: u64, data: &[u8]) -> FsResult<()> {
         let privileges = Privileges::of_writer(&self.fs.cred);
         self.fs.client.write(&self.open, offset, data, &privileges).await.map_err(at(&self.path))
+    }
+
+    /// Writes all of `data` at the end, in one piece even if other clients append too. Returns its offset.
+    ///
+    /// # Errors
+    /// As [`write_at`](Self::write_at).
+    pub async fn append(&self, data: &[u8]) -> FsResult<u64> {
+        let privileges = Privileges::of_writer(&self.fs.cred);
+        self.fs.client.append(&self.open, data, &privileges).await.map_err(at(&self.path))
+    }
+
+    /// Truncates or extends the file.
+    ///
+    /// # Errors
+    /// `ErrorAccess` if the file was not opened for writing; `ErrorFileTooBig`.
+    pub async fn set_len(&self, size: u64) -> FsResult<()> {
+        if !self.open.flags.write {
+            return Err(at(&self.path)(ErrorCode::ErrorAccess.into()));
+        }
+
+        let fs = self.fs.clone();
+        let ino = self.open.ino.get();
+        let resize =
+            SetAttr { ino, size: Some(size), by_handle: true, mtime_now: true, ..SetAttr::default() };
+        let resized = to_completion(async move { fs.client.setattr(&fs.cred, resize).await });
+        resized.await.map(drop).map_err(at(&self.path))
     }
 
     /// Returns the file's current attributes, including the effect of buffered writes.

@@ -9,6 +9,7 @@ mod delegation;
 mod entries;
 mod file;
 mod inode;
+mod links;
 mod lock;
 mod object_lock;
 mod operations;
@@ -57,12 +58,13 @@ const READ_MAX: usize = 1 << 30;
 ///   itself.
 ///
 /// A path that starts with a directory's path therefore cannot resolve to anything outside that directory.
+/// [`following_symlinks`](Self::following_symlinks) gives the kernel's rules instead.
 ///
 /// # Permissions
 ///
 /// Every call is checked against the user's [`Cred`] as POSIX specifies, including ACLs, root squashing and
 /// search permission on each directory of the path. The cluster trusts the credential: the program must
-/// authenticate its users. No umask applies.
+/// authenticate its users. No umask applies, unless [`with_umask`](Self::with_umask) sets one.
 ///
 /// # Durability
 ///
@@ -83,6 +85,8 @@ pub struct FileSystem {
     client: Client,
     cred: Arc<Cred>,
     removal: Removal,
+    follows_symlinks: bool,
+    umask: u32,
 }
 
 /// One name in a directory.
@@ -133,7 +137,7 @@ impl FileSystem {
     /// Uses the session of an existing client, acting as `cred`.
     #[must_use]
     pub fn from_client(client: Client, cred: Cred) -> Self {
-        Self { client, cred: Arc::new(cred), removal: Removal::default() }
+        Self { client, cred: Arc::new(cred), removal: Removal::default(), follows_symlinks: false, umask: 0 }
     }
 
     /// Keeps the data that this session reads on a local disk.
@@ -147,7 +151,14 @@ impl FileSystem {
     /// The same session, acting as another user. Sends nothing to the cluster.
     #[must_use]
     pub fn as_user(&self, cred: Cred) -> Self {
-        Self::from_client(self.client.clone(), cred)
+        Self { cred: Arc::new(cred), removal: Removal::default(), ..self.clone() }
+    }
+
+    /// The same session and user. The umask applies to the files and directories that are created by path, unless
+    /// their directory has a default ACL.
+    #[must_use]
+    pub fn with_umask(&self, umask: u32) -> Self {
+        Self { umask: umask & 0o777, ..self.clone() }
     }
 
     /// The cluster's time, which file times come from. This machine's clock does not affect it.
@@ -213,7 +224,8 @@ impl FileSystem {
         let owned = path.as_ref().to_vec();
         let mkdir = to_completion(async move {
             let target = fs.locate(&owned).await?.ok_or(ErrorCode::ErrorExists)?;
-            Ok(fs.client.create(&fs.cred, target.create(Kind::Dir, mode, true)).await?.attr)
+            let create = v1::Create { umask: fs.umask, ..target.create(Kind::Dir, mode, true) };
+            Ok(fs.client.create(&fs.cred, create).await?.attr)
         });
         mkdir.await.map_err(at(path.as_ref()))
     }

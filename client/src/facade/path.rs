@@ -2,8 +2,10 @@
 //! directory.
 
 use super::FileSystem;
+use super::admin::invalid;
 use bytes::Bytes;
 use dfs_proto::limits::{NAME_MAX, PATH_MAX};
+use dfs_proto::v1::resolve_path::Follow;
 use dfs_proto::v1::{self, Attr, ErrorCode, Kind};
 use dfs_proto::{FsError, FsResult, InodeNo};
 
@@ -45,6 +47,10 @@ impl FileSystem {
     }
 
     async fn locate_once<'p>(&self, path: &'p [u8]) -> FsResult<Option<Target<'p>>> {
+        if self.follows_symlinks {
+            return Box::pin(self.locate_following(path)).await;
+        }
+
         let names = split(path)?;
         let Some((name, parents)) = names.split_last() else { return Ok(None) };
         let mut dir = self.client.getattr(InodeNo::ROOT).await?;
@@ -62,6 +68,10 @@ impl FileSystem {
     }
 
     pub(super) async fn resolve(&self, path: &[u8]) -> FsResult<Attr> {
+        if self.follows_symlinks {
+            return Box::pin(self.resolve_at_leader(path, Follow::All)).await;
+        }
+
         match self.locate(path).await? {
             Some(target) => self.lookup(&target).await,
             None => self.client.getattr(InodeNo::ROOT).await,
@@ -105,7 +115,15 @@ fn directory(attr: &Attr) -> FsResult<()> {
 
 /// Validates a path and returns its names.
 fn split(path: &[u8]) -> FsResult<Vec<&[u8]>> {
-    let invalid = |why| Err(FsError::new(ErrorCode::ErrorInvalid, why));
+    check(path)?;
+    let names: Vec<&[u8]> = path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()).collect();
+    if names.iter().any(|name| matches!(*name, b"." | b"..")) {
+        return Err(invalid("a path must not contain the names '.' or '..'"));
+    }
+    Ok(names)
+}
+
+pub(super) fn check(path: &[u8]) -> FsResult<()> {
     let too_long = |part, most| {
         Err(FsError::new(ErrorCode::ErrorNameTooLong, format!("a {part} may have at most {most} bytes")))
     };
@@ -113,20 +131,22 @@ fn split(path: &[u8]) -> FsResult<Vec<&[u8]>> {
         return too_long("path", PATH_MAX);
     }
     if !path.starts_with(b"/") {
-        return invalid("a path must start with '/'");
+        return Err(invalid("a path must start with '/'"));
     }
     if path.contains(&0) {
-        return invalid("a path must not contain a NUL byte");
+        return Err(invalid("a path must not contain a NUL byte"));
     }
-
-    let names: Vec<&[u8]> = path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()).collect();
-    if names.iter().any(|name| matches!(*name, b"." | b"..")) {
-        return invalid("a path must not contain the names '.' or '..'");
-    }
-    if names.iter().any(|name| name.len() > NAME_MAX) {
+    if path.split(|byte| *byte == b'/').any(|name| name.len() > NAME_MAX) {
         return too_long("name", NAME_MAX);
     }
-    Ok(names)
+    Ok(())
+}
+
+/// The path of the directory, with its trailing slash, and the last name. None: the path is the root.
+pub(super) fn split_last(path: &[u8]) -> Option<(&[u8], &[u8])> {
+    let end = path.iter().rposition(|byte| *byte != b'/')? + 1;
+    let start = path[..end].iter().rposition(|byte| *byte == b'/')? + 1;
+    Some((&path[..start], &path[start..end]))
 }
 
 pub(super) fn is_root() -> FsError {
@@ -142,4 +162,16 @@ pub(super) fn show(path: &[u8]) -> String {
 /// Adds a path to an error's message.
 pub(super) fn at(path: &[u8]) -> impl FnOnce(FsError) -> FsError {
     move |error| error.during(show(path))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_name_is_split_off() {
+        assert_eq!(split_last(b"/a//b//"), Some((&b"/a//"[..], &b"b"[..])));
+        assert_eq!(split_last(b"/a"), Some((&b"/"[..], &b"a"[..])));
+        assert_eq!(split_last(b"//"), None);
+    }
 }

@@ -17,17 +17,15 @@ pub const TEMPORARY_PREFIX: &str = ".dfs-upload";
 impl Inode {
     /// Creates a file without a name, which inherits this directory's group, default ACL and storage policy.
     pub async fn create_unnamed(&self, mode: u32) -> FsResult<File> {
+        // As a umask, the mode yields to a default ACL.
+        self.create_unnamed_masked(0o666, !mode & 0o777).await
+    }
+
+    pub(super) async fn create_unnamed_masked(&self, mode: u32, umask: u32) -> FsResult<File> {
         let fs = self.fs.clone();
         let parent = self.attr.ino;
-        // As a umask, the mode yields to a default ACL.
-        let create = Create {
-            parent,
-            kind: Kind::File.into(),
-            mode: 0o666,
-            umask: !mode & 0o777,
-            anonymous: true,
-            ..Create::default()
-        };
+        let create =
+            Create { parent, kind: Kind::File.into(), mode, umask, anonymous: true, ..Create::default() };
 
         to_completion(async move {
             let (_, open) = fs
@@ -205,8 +203,9 @@ impl File {
 
 impl FileSystem {
     async fn link(&self, new: &Inode, path: &[u8], replace: bool) -> FsResult<()> {
+        let path = if replace { Box::pin(self.past_last_link(path)).await? } else { path.to_vec() };
         let target =
-            self.locate(path).await?.filter(|target| !target.wants_dir).ok_or(ErrorCode::ErrorIsDir)?;
+            self.locate(&path).await?.filter(|target| !target.wants_dir).ok_or(ErrorCode::ErrorIsDir)?;
         let client = &self.client;
         let cred = &self.cred;
         let dir = target.dir;

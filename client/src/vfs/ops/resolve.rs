@@ -2,6 +2,7 @@
 
 use crate::vfs::{Client, entry};
 use bytes::Bytes;
+use dfs_proto::v1::resolve_path::Follow;
 use dfs_proto::v1::{self, Attr, Cred, ErrorCode, query};
 use dfs_proto::{FsError, FsResult, limits};
 
@@ -19,16 +20,23 @@ impl Client {
     /// # Errors
     /// As [`Client::resolve`].
     pub async fn resolve_as(&self, cred: &Cred, path: &[u8]) -> FsResult<Attr> {
+        self.resolve_following(cred, path, Follow::None).await
+    }
+
+    pub(crate) async fn resolve_following(&self, cred: &Cred, path: &[u8], follow: Follow) -> FsResult<Attr> {
         if path.len() > limits::PATH_MAX {
             return Err(FsError::new(ErrorCode::ErrorNameTooLong, format!("a path of {} bytes", path.len())));
         }
         let ticket = self.inner.cache.ticket();
-        let query = query::Op::ResolvePath(v1::ResolvePath { path: Bytes::copy_from_slice(path) });
-        let response = self.inner.session.ask(cred, query).await;
+        let response = self.inner.session.ask(cred, path_query(path, follow)).await;
         let attr = response.result.and_then(entry)?;
         self.inner.cache.put_attr(&ticket.at(response.seen), &attr);
         Ok(self.inner.overlaid(attr))
     }
+}
+
+pub(super) fn path_query(path: &[u8], follow: Follow) -> query::Op {
+    query::Op::ResolvePath(v1::ResolvePath { path: Bytes::copy_from_slice(path), follow: follow.into() })
 }
 
 /// The credential of this process.
