@@ -72,8 +72,8 @@ pub use config::ClientConfig;
 pub use dfs_proto::v1::{self, Attr, Cred, ErrorCode};
 pub use dfs_proto::{FsError, FsResult, InodeNo, SessionId};
 pub use facade::{
-    Admin, Change, ChangeKind, Delegation, File, FileLock, FileSystem, Inode, ListEntry, ListPage,
-    OpenOptions, Replacing, TEMPORARY_PREFIX, Watch, WatchPosition,
+    Admin, Change, ChangeKind, Contents, Delegation, Described, File, FileLock, FileSystem, Inode, ListEntry,
+    ListPage, OpenOptions, Replacing, Span, TEMPORARY_PREFIX, Watch, WatchPosition,
 };
 
 #[doc(hidden)]

@@ -20,6 +20,7 @@ mod sharing;
 pub mod transfer;
 pub mod tree;
 mod watch;
+mod whole;
 
 pub use admin::Admin;
 pub use delegation::Delegation;
@@ -30,6 +31,7 @@ pub use lock::FileLock;
 pub use operations::{AuditPages, MasterProbe};
 pub use publish::TEMPORARY_PREFIX;
 pub use watch::{Change, ChangeKind, Watch, WatchPosition};
+pub use whole::{Contents, Described, Span};
 
 use crate::{Client, ClientConfig, Removal, settings};
 use bytes::Bytes;

@@ -1,5 +1,6 @@
 //! Carries out the plans of `readahead.rs` and `strides.rs`, within what the cache and the link can take.
 
+pub mod small_files;
 pub mod strides;
 
 use super::readahead::{BLOCK, Limits, Plan, ReadState, WINDOW};

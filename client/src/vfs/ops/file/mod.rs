@@ -9,6 +9,7 @@ mod open_intent;
 mod read;
 mod read_cache;
 mod truncation;
+mod unopened;
 mod wal_index;
 mod write;
 

@@ -4,7 +4,7 @@
 //! Files written one after another are adjacent in a chunk and are usually read in that order. One fetch of a
 //! whole *region* then replaces one fetch for each file.
 
-use super::SHORT;
+use dfs_chunkfile::hot_chunks::SHORT;
 use dfs_proto::ChunkId;
 use parking_lot::Mutex;
 use std::num::NonZeroUsize;
