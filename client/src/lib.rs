@@ -49,6 +49,7 @@ mod cache;
 pub mod config;
 mod credential_search;
 mod data;
+mod errno;
 mod facade;
 mod failures;
 pub mod history;
@@ -71,6 +72,7 @@ mod vfs;
 pub use config::ClientConfig;
 pub use dfs_proto::v1::{self, Attr, Cred, ErrorCode};
 pub use dfs_proto::{FsError, FsResult, InodeNo, SessionId};
+pub use errno::errno;
 pub use facade::{
     Admin, Change, ChangeKind, Contents, Delegation, Described, File, FileLock, FileSystem, Inode, ListEntry,
     ListPage, OpenOptions, Replacing, Span, TEMPORARY_PREFIX, Watch, WatchPosition,

@@ -8,7 +8,7 @@ use std::fmt;
 /// Why an operation failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FsError {
-    /// What the caller can do about it; `mount/src/fuse/errno.rs` maps it to an errno.
+    /// What the caller can do about it; `client/src/errno.rs` maps it to an errno.
     pub code: ErrorCode,
     /// The cause, for people. May be empty.
     pub message: String,
