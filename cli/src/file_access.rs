@@ -4,6 +4,7 @@
 use crate::current_dir::CurrentDir;
 use crate::error::{About, CliError, reason};
 use crate::{Result, format};
+use dfs_client::internal::process_cred;
 use dfs_client::transfer::Destination;
 use dfs_client::v1::{Attr, Cred, DirEntry, Kind};
 use dfs_client::{Client, ClientConfig, FileSystem, Inode, InodeNo};
@@ -273,18 +274,6 @@ pub fn name_of_copy(source: &[u8]) -> Option<Vec<u8>> {
 /// Whether the last name of a path is ".".
 pub fn ends_with_dot(path: &[u8]) -> bool {
     path.rsplit(|byte| *byte == b'/').find(|name| !name.is_empty()) == Some(b".")
-}
-
-fn process_cred() -> Cred {
-    let mut groups: Vec<libc::gid_t> = vec![0; limits::GROUPS_MAX];
-    // SAFETY: `groups` holds as many entries as the length passed; the calls cannot fail otherwise and keep
-    // nothing.
-    let (uid, gid, count) = unsafe {
-        let capacity = libc::c_int::try_from(groups.len()).unwrap_or(libc::c_int::MAX);
-        (libc::geteuid(), libc::getegid(), libc::getgroups(capacity, groups.as_mut_ptr()))
-    };
-    groups.truncate(usize::try_from(count).unwrap_or(0));
-    Cred { uid, gid, groups }
 }
 
 fn process_umask() -> u32 {

@@ -103,5 +103,5 @@ pub mod internal {
     pub use crate::data::read::block_cache::{BlockCache, Size as BlockCacheSize};
     pub use crate::leases::{LeasePin, LeaseTerm};
     pub use crate::session::{Call, EnteredCall, Holding, LockKey, Process, Program, Purpose, on_behalf_of};
-    pub use crate::vfs::{CLOSE_TIMEOUT, removals};
+    pub use crate::vfs::{CLOSE_TIMEOUT, process_cred, removals};
 }

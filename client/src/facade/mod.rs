@@ -268,14 +268,27 @@ impl FileSystem {
     /// `ErrorNotFound`, `ErrorNotEmpty`; `ErrorAccess` without write permission on the parent;
     /// `ErrorNotPermitted` in a sticky directory; `ErrorInvalid` for the root.
     pub async fn remove(&self, path: impl AsRef<[u8]>) -> FsResult<()> {
+        self.remove_with(path.as_ref(), None).await
+    }
+
+    /// As rmdir(2) with `is_dir`, and else as unlink(2).
+    ///
+    /// # Errors
+    /// Those of [`remove`](Self::remove), and `ErrorNotDir` or `ErrorIsDir`.
+    pub async fn remove_of_type(&self, path: impl AsRef<[u8]>, is_dir: bool) -> FsResult<()> {
+        self.remove_with(path.as_ref(), Some(is_dir)).await
+    }
+
+    async fn remove_with(&self, path: &[u8], is_dir: Option<bool>) -> FsResult<()> {
         let fs = self.clone();
-        let owned = path.as_ref().to_vec();
+        let owned = path.to_vec();
         let remove = to_completion(async move {
             let target = fs.locate(&owned).await?.ok_or_else(path::is_root)?;
-            let is_dir = fs.lookup(&target).await?.kind() == Kind::Dir;
+            let found = fs.lookup(&target).await?;
+            let is_dir = is_dir.unwrap_or(found.kind() == Kind::Dir);
             fs.client.remove_in(fs.removal, &fs.cred, target.dir, target.name, is_dir).await
         });
-        remove.await.map_err(at(path.as_ref()))
+        remove.await.map_err(at(path))
     }
 
     /// Reads a whole file into memory. The result is not a snapshot if the file is written meanwhile.

@@ -34,7 +34,7 @@ pub use ops::journals::Journal;
 pub use ops::locks::Closing;
 pub use ops::namespace::Entry;
 pub use ops::ranges::SeekKind;
-pub(crate) use ops::resolve::process_cred;
+pub use ops::resolve::process_cred;
 pub use shutdown::CLOSE_TIMEOUT;
 
 use crate::async_meta::xattrs::KnownXattrs;
