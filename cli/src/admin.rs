@@ -62,7 +62,9 @@ impl Context {
     /// As [`Context::signing_admin`], for a request that reads all chunks. It never waits less than usual.
     pub fn scanning_admin(&self, key_file: &KeyFile) -> Result<Client> {
         let usual = Policy::Command { operation_timeout: None }.response_timeout();
-        Ok(self.signing_admin(key_file)?.with_response_timeout(scan_timeout(self.timeout_s).max(usual)))
+        Ok(self
+            .signing_admin(key_file)?
+            .with_response_timeout(scan_timeout(self.choices.timeout_s).max(usual)))
     }
 
     /// The leader's status, without the sessions.

@@ -1,25 +1,22 @@
 //! What every command receives: the global options, and the settings and sessions that follow from them.
 
+use crate::Result;
 use crate::error::CliError;
 use crate::file_access::Remote;
 use crate::machine_files::{ADMIN_CREDENTIAL, CLIENT_CREDENTIAL};
 use crate::output::Output;
-use crate::settings::Unusable;
-use crate::{Result, settings};
 use dfs_client::ClientConfig;
-use dfs_client::settings::CREDENTIAL_VARIABLE;
+use dfs_client::discovery::{Choices, StandInError};
 use dfs_env::Env;
 use dfs_transport::tls::Credential;
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 /// The global options and output settings that every command receives.
 pub struct Context {
     pub env: Env,
     pub output: Output,
-    pub masters: Option<String>,
-    pub credential: Option<PathBuf>,
-    pub config_file: Option<PathBuf>,
-    pub timeout_s: Option<u64>,
+    pub choices: Choices,
     /// The mount that stands in for the settings and the credential, and what it has said.
     pub through_mount: Option<(PathBuf, ClientConfig)>,
 }
@@ -27,26 +24,32 @@ pub struct Context {
 impl Context {
     /// The settings: where the masters are, memory, time-outs.
     pub fn config(&self) -> Result<ClientConfig> {
-        match &self.through_mount {
-            Some((_, config)) => Ok(config.clone()),
-            None => self.load_settings().map_err(|unusable| unusable.error),
+        let mut config = match &self.through_mount {
+            Some((_, config)) => config.clone(),
+            None => {
+                self.choices.load_settings(&self.env).map_err(|unusable| CliError::Usage(unusable.line))?
+            }
+        };
+
+        if config.name.is_empty() {
+            "dfs".clone_into(&mut config.name);
         }
+        Ok(config)
     }
 
-    pub fn load_settings(&self) -> Result<ClientConfig, Unusable> {
-        settings::load(
-            &self.env,
-            self.config_file.as_deref(),
-            self.masters.as_deref(),
-            self.credential.as_deref(),
-            self.timeout_s,
-        )
-    }
+    /// Has a mount stand in, if this user lacks what the cluster needs. `operands`: those that may be paths of
+    /// the cluster.
+    pub async fn fall_back_to_mount(&mut self, operands: &[OsString]) -> Result {
+        let found = self.choices.stand_in(&self.env, operands).await.map_err(|error| match error {
+            StandInError::SeveralMounts(..) => CliError::Usage(error.to_string()),
+            StandInError::Refused { .. } => CliError::Failed(error.to_string()),
+        })?;
 
-    pub fn has_chosen_credential(&self) -> bool {
-        self.credential.is_some()
-            || self.config_file.is_some()
-            || std::env::var_os(CREDENTIAL_VARIABLE).is_some_and(|path| !path.is_empty())
+        if let Some(mount) = found {
+            self.env = mount.env;
+            self.through_mount = Some((mount.point, mount.config));
+        }
+        Ok(())
     }
 
     /// This machine, and the network for administration.
@@ -76,7 +79,7 @@ impl Context {
     /// On a master that is also a client: the admin credential, if this user can read it and has chosen
     /// neither a credential nor a settings file.
     fn admin_credential(&self, config: &ClientConfig) -> Option<PathBuf> {
-        let has_chosen = self.has_chosen_credential();
+        let has_chosen = self.choices.has_credential();
         let client =
             config.authority_file.as_ref().filter(|file| !has_chosen && file.ends_with(CLIENT_CREDENTIAL))?;
 

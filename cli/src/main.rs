@@ -14,10 +14,7 @@ mod json;
 mod local;
 mod machine;
 mod machine_files;
-mod mount_table;
 mod output;
-mod personal;
-mod settings;
 mod transfer;
 mod typed_path;
 

@@ -21,8 +21,9 @@ use crate::error::{About, CliError};
 use crate::file_access::{
     Last, Place, Remote, SYMLINKS_MAX, Start, components, ends_with_dot, join, missing,
 };
-use crate::{Result, format, mount_table};
+use crate::{Result, format};
 use dfs_client::InodeNo;
+use dfs_client::discovery::mount_table;
 use dfs_client::mount_ioctl::{Description, InodeIdentity};
 use dfs_client::v1::Attr;
 use dfs_proto::limits::PATH_MAX;

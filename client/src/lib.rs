@@ -49,6 +49,8 @@ mod cache;
 pub mod config;
 mod credential_search;
 mod data;
+#[doc(hidden)]
+pub mod discovery;
 mod errno;
 mod facade;
 mod failures;

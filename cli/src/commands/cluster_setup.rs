@@ -259,7 +259,7 @@ async fn redeem(
         role: token.role.into(),
     };
 
-    let limit = Duration::from_secs(context.timeout_s.unwrap_or(JOIN_TIMEOUT_S));
+    let limit = Duration::from_secs(context.choices.timeout_s.unwrap_or(JOIN_TIMEOUT_S));
     let result = dfs_admin::join(&context.env, token, &request, limit).await;
     if let Err(dfs_admin::JoinError::Rpc { source, .. }) = &result
         && source.code() == tonic::Code::PermissionDenied

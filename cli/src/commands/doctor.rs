@@ -1,10 +1,11 @@
 //! `dfs doctor`: checks this machine and its connection to the cluster. It changes nothing.
 
 use crate::context::Context;
-use crate::error::CliError;
+use crate::error::{About, CliError};
 use crate::json::Finding;
 use crate::output::table;
-use crate::{Result, cluster_status, format, json, machine, mount_table};
+use crate::{Result, cluster_status, format, json, machine};
+use dfs_client::discovery::mount_table;
 use dfs_client::mount_ioctl::Description;
 use dfs_client::v1::{OverviewReply, OverviewRequest, Role, StatusReply, StatusRequest};
 use dfs_proto::access::Authentication;
@@ -46,7 +47,7 @@ pub async fn run(context: &mut Context) -> Result {
     if let Err(error) = context.fall_back_to_mount(&[]).await {
         report.fail("credential", error.line().unwrap_or_default(), ASK_FOR_CREDENTIAL);
     } else if let Err(error) = report.check_connection(context).await {
-        let fix = if context.load_settings().is_err_and(|unusable| unusable.is_closed) {
+        let fix = if context.choices.load_settings(&context.env).is_err_and(|unusable| unusable.is_closed) {
             "ask an admin to mount the cluster here: on a mount you need no credential"
         } else {
             "correct the setting, or create one with `dfs cluster join` or `dfs local up`"
@@ -129,7 +130,7 @@ impl Report {
         }
         self.otherwise_ok("FUSE", "/dev/fuse can be opened");
 
-        for point in mount_table::dfs_mounts()? {
+        for point in mount_table::dfs_mounts().about(dfs_env::mountinfo::OWN)? {
             match machine::probe_mount(&point).map_err(|error| error.kind()) {
                 Err(std::io::ErrorKind::NotConnected) => {
                     let fix =

@@ -64,6 +64,7 @@ use crate::context::Context;
 use crate::output::Output;
 use crate::{Result, arguments, json, local};
 use clap::{CommandFactory, Parser, Subcommand};
+use dfs_client::discovery::Choices;
 use dfs_env::Env;
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -290,10 +291,12 @@ pub async fn run(cli: Cli) -> Result {
     let mut context = Context {
         env: Env::real(),
         output,
-        masters: cli.masters,
-        credential: cli.credential,
-        config_file: cli.config,
-        timeout_s: cli.timeout,
+        choices: Choices {
+            masters: cli.masters,
+            credential: cli.credential,
+            config_file: cli.config,
+            timeout_s: cli.timeout,
+        },
         through_mount: None,
     };
     if cli.command.is_personal() {

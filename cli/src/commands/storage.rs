@@ -93,7 +93,7 @@ async fn is_tiering_advancing(context: &Context) -> bool {
 /// Waits until each file has had the form that it is due for.
 pub async fn wait(context: &Context, remote: &Remote, mut files: Vec<InodeNo>) -> Result {
     let activity = context.output.activity("converting");
-    let stall_limit_s = context.timeout_s.unwrap_or(STALLED_S);
+    let stall_limit_s = context.choices.timeout_s.unwrap_or(STALLED_S);
     let mut least_pending_bytes = u64::MAX;
     let mut progress_at = Instant::now();
     let mut shared_bytes = 0;

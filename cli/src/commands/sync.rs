@@ -6,7 +6,8 @@
 use crate::context::Context;
 use crate::each::Each;
 use crate::error::{About, CliError, print_error};
-use crate::{Result, json, mount_table};
+use crate::{Result, json};
+use dfs_client::discovery::mount_table;
 use dfs_client::{InodeNo, mount_ioctl};
 use nix::unistd::{AccessFlags, access};
 use std::fs::File;
@@ -29,7 +30,11 @@ pub struct Args {
 
 pub async fn run(context: &Context, args: Args) -> Result {
     let is_implied = args.mountpoints.is_empty();
-    let wanted = if is_implied { mount_table::dfs_mounts()? } else { args.mountpoints.clone() };
+    let wanted = if is_implied {
+        mount_table::dfs_mounts().about(dfs_env::mountinfo::OWN)?
+    } else {
+        args.mountpoints.clone()
+    };
     for dir in &args.mountpoints {
         let full = std::path::absolute(dir).about(dir.display())?;
         let is_below = || full.canonicalize().is_ok_and(|full| mount_table::dfs_mount_of(&full).is_some());
@@ -40,7 +45,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
 
     let mut each = Each::new();
     let mut done = Vec::new();
-    let limit = context.timeout_s.map(Duration::from_secs);
+    let limit = context.choices.timeout_s.map(Duration::from_secs);
     for (point, synced) in sync_mounts(wanted, limit, sync_mount).await {
         // The user has written nothing through a mount that is closed to them.
         let is_closed = || access(&point, AccessFlags::X_OK).is_err();

@@ -194,7 +194,7 @@ async fn require_encryption(context: &Context, key: &KeyFile, name: &str) -> Res
 
 /// Returns the id of a backup that began after `earlier`.
 async fn await_backup(context: &Context, name: &str, earlier: u64) -> Result<u64> {
-    let wait = context.timeout_s.unwrap_or(BACKUP_WAIT_S);
+    let wait = context.choices.timeout_s.unwrap_or(BACKUP_WAIT_S);
     let mut newer = None;
     let mut term = None;
     let failed = |cause: &str| CliError::Failed(format!("tier {name}: {cause}"));

@@ -7,8 +7,9 @@
 
 mod processes;
 
+use crate::Result;
 use crate::error::{About, CliError};
-use crate::{Result, settings};
+use dfs_client::discovery;
 use dfs_transport::tls::private_file::PrivateFile;
 use processes::{Birth, Caller, Process};
 use serde::{Deserialize, Serialize};
@@ -149,7 +150,7 @@ impl CurrentDir {
 }
 
 fn sessions_dir() -> io::Result<PathBuf> {
-    let dir = settings::user_dir().ok_or_else(|| io::Error::other("HOME is not set"))?;
+    let dir = discovery::user_dir().ok_or_else(|| io::Error::other("HOME is not set"))?;
     Ok(dir.join("cd").join(processes::id_space()?))
 }
 

@@ -4,8 +4,8 @@ use super::home::{Home, MOUNTPOINT_FILE};
 use super::process::{self, Launcher, MOUNT, Process};
 use crate::error::{About, CliError};
 use crate::machine::wait_until;
-use crate::mount_table::{self, is_dfs_mount};
 use crate::{Result, machine};
+use dfs_client::discovery::mount_table::{self, is_dfs_mount};
 use nix::unistd::{AccessFlags, access, geteuid};
 use std::ffi::OsStr;
 use std::io::ErrorKind;
@@ -47,7 +47,7 @@ pub fn prepare(home: &Home, wanted: Option<&Path>) -> Result<PathBuf> {
     detach_if_dead(&point)?;
 
     let shown = point.display();
-    if mount_table::all()?.iter().any(|(mounted, _)| *mounted == point) {
+    if mount_table::all().about(dfs_env::mountinfo::OWN)?.iter().any(|(mounted, _)| *mounted == point) {
         return Err(CliError::Failed(format!("something is mounted on {shown} already")));
     }
     if point.exists() && !point.is_dir() {

@@ -6,7 +6,8 @@
 use super::home::Home;
 use crate::error::{About, CliError, print_error};
 use crate::machine::wait_until;
-use crate::{Result, machine, mount_table};
+use crate::{Result, machine};
+use dfs_client::discovery::mount_table;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::collections::BTreeMap;

@@ -6,7 +6,8 @@ use super::options::Up;
 use super::process::{self, Environment, MOUNT};
 use crate::error::{About, CliError, print_error};
 use crate::machine_files::{list, quoted};
-use crate::{Result, machine, settings};
+use crate::{Result, machine};
+use dfs_client::discovery;
 use nix::unistd::{getegid, geteuid};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, Permissions};
@@ -307,7 +308,7 @@ fn ensure_credential(home: &Home, name: &str, role: &str, file: &str) -> Result<
 /// Lets the user's clients find the credential by a master's address. Removes the links of deleted homes, and
 /// of an earlier one on these ports.
 fn link_credential(masters: &[String], credential: &str) -> std::io::Result<()> {
-    let dir = settings::user_dir().ok_or(std::io::ErrorKind::NotFound)?.join("credentials");
+    let dir = discovery::user_dir().ok_or(std::io::ErrorKind::NotFound)?.join("credentials");
     for entry in fs::read_dir(&dir).into_iter().flatten().flatten().filter(|entry| entry.path().is_symlink())
     {
         let name = entry.file_name().to_string_lossy().into_owned();

@@ -94,7 +94,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     }
 
     let needs_resolving =
-        |path: &Path| path.is_relative() || crate::mount_table::dfs_mount_of(path).is_some();
+        |path: &Path| path.is_relative() || dfs_client::discovery::mount_table::dfs_mount_of(path).is_some();
     if let Some(path) = args.path.as_mut().filter(|path| needs_resolving(path)) {
         let absolute = context
             .with_remote(async |remote| {

@@ -1,7 +1,7 @@
 //! The benchmark's temporary directory, reached by system calls or by the client library.
 
 use crate::file_access::join;
-use crate::mount_table;
+use dfs_client::discovery::mount_table;
 use dfs_client::{FileSystem, OpenOptions};
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use std::fs::{self, File};

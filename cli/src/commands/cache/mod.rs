@@ -6,7 +6,8 @@ mod walk;
 
 use crate::error::{About, CliError};
 use crate::output::Output;
-use crate::{Result, format, json, mount_table};
+use crate::{Result, format, json};
+use dfs_client::discovery::mount_table;
 use dfs_client::mount_ioctl::CacheAction;
 use pass::Target;
 use std::path::{Path, PathBuf};

@@ -165,7 +165,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
     // The daemon looks for the marker when the file changes, so it is also written if its text stays.
     replacement.commit(after.as_bytes()).about(&shown)?;
 
-    let wait = Duration::from_secs(context.timeout_s.unwrap_or(DEFAULT_WAIT_S));
+    let wait = Duration::from_secs(context.choices.timeout_s.unwrap_or(DEFAULT_WAIT_S));
     if let Some(cause) = await_refusal(&dir.join(NEW_DISK), &request, wait).await.about(dir.display())? {
         PrivateFile::replace(&settings).and_then(|file| file.commit(before.as_bytes())).about(&shown)?;
         return Err(CliError::failed(dir.display(), cause));

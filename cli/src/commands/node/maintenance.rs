@@ -66,7 +66,7 @@ pub async fn set(context: &Context, args: Args) -> Result {
 
 pub async fn check_stop(context: &Context, args: StopArgs) -> Result {
     let request = find_servers(context, &args.names).await?;
-    let admin = context.admin()?.with_response_timeout(scan_timeout(context.timeout_s));
+    let admin = context.admin()?.with_response_timeout(scan_timeout(context.choices.timeout_s));
 
     let CheckStopReply { obstacles, notes } = admin.call(request.clone()).await?;
     let verdict = json::StopVerdict {

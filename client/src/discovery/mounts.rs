@@ -1,18 +1,14 @@
 //! Decides whether a mount stands in for a user's settings and credential, and which.
 
-use crate::context::Context;
-use crate::error::{CliError, io_reason};
-use crate::settings::Unusable;
-use crate::{Result, format, mount_table, settings};
-use dfs_client::ClientConfig;
-use dfs_client::mount_ioctl::Description;
-use dfs_client::personal::PersonalAccess;
-use dfs_client::settings::parse_masters;
+use super::{Choices, Unusable, mount_table, with_timeouts};
+use crate::ClientConfig;
+use crate::mount_ioctl::Description;
+use crate::personal::PersonalAccess;
+use crate::settings::parse_masters;
 use dfs_env::Env;
 use dfs_transport::tls::MutualTls;
 use std::ffi::OsString;
 use std::io::ErrorKind;
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::timeout;
@@ -20,39 +16,58 @@ use tokio::time::timeout;
 /// How long a command with settings that may work waits for a mount's description.
 const DESCRIPTION_TIMEOUT: Duration = Duration::from_secs(1);
 
-impl Context {
-    /// Has a mount stand in, if this user lacks what the cluster needs. `operands`: those that may be paths of
+/// A mount that stands in for the settings and the credential.
+pub struct StandIn {
+    pub point: PathBuf,
+    /// With the personal credential.
+    pub env: Env,
+    pub config: ClientConfig,
+}
+
+/// Why a user who needs a mount's help gets none.
+#[derive(Debug, thiserror::Error)]
+pub enum StandInError {
+    #[error("without a credential, give a path in a mount, or change to one, such as {} or {}", shown(.0), shown(.1))]
+    SeveralMounts(PathBuf, PathBuf),
+    #[error("you have no credential, and {} gives you none: {cause}", shown(point))]
+    Refused { point: PathBuf, cause: String },
+}
+
+type Result<T> = std::result::Result<T, StandInError>;
+
+impl Choices {
+    /// None: this user has what the cluster needs, or no mount can help. `operands`: those that may be paths of
     /// the cluster.
-    pub async fn fall_back_to_mount(&mut self, operands: &[OsString]) -> Result {
-        if self.has_chosen_credential() {
-            return Ok(());
+    pub async fn stand_in(&self, env: &Env, operands: &[OsString]) -> Result<Option<StandIn>> {
+        if self.has_credential() {
+            return Ok(None);
         }
 
         let named = operands.iter().map(Path::new).filter(|path| path.is_absolute()).find_map(InMount::of);
-        let found = match self.load_settings() {
-            Ok(config) => self.for_missing_credential(&config, named).await,
+        let found = match self.load_settings(env) {
+            Ok(config) => self.for_missing_credential(env, &config, named).await,
             Err(Unusable { is_closed: true, masters, .. }) => {
-                self.for_missing_settings(&masters, named).await?
+                self.for_missing_settings(env, &masters, named).await?
             }
-            Err(Unusable { is_empty: true, .. }) => self.for_missing_settings(&[], named).await?,
+            Err(Unusable { is_empty: true, .. }) => self.for_missing_settings(env, &[], named).await?,
             Err(_) => None,
         };
 
-        if let Some((mount, access)) = found {
-            let config = ClientConfig { name: "dfs".to_owned(), ..access.config };
-            self.env = access.env;
-            self.through_mount = Some((mount.point, settings::with_timeouts(config, self.timeout_s)));
-        }
-        Ok(())
+        Ok(found.map(|(mount, access)| StandIn {
+            point: mount.point,
+            env: access.env,
+            config: with_timeouts(access.config, self.timeout_s),
+        }))
     }
 
     /// These settings may well work, so a mount's failure is none of the command.
     async fn for_missing_credential(
         &self,
+        env: &Env,
         config: &ClientConfig,
         named: Option<InMount>,
     ) -> Option<(InMount, PersonalAccess)> {
-        if MutualTls::of(&config.secured(self.env.clone()).ok()?).is_some() {
+        if MutualTls::of(&config.secured(env.clone()).ok()?).is_some() {
             return None;
         }
 
@@ -61,18 +76,19 @@ impl Context {
             return None;
         }
 
-        let access = mount.access(&self.env, self.timeout_s).await.ok()?;
+        let access = mount.access(env, self.timeout_s).await.ok()?;
         (access.is_required && shares_master(&access, &config.masters)).then_some((mount, access))
     }
 
     /// `configured`: the masters that the settings name, as far as they can be read.
     async fn for_missing_settings(
         &self,
+        env: &Env,
         configured: &[String],
         named: Option<InMount>,
     ) -> Result<Option<(InMount, PersonalAccess)>> {
         // A path in a mount says more than the settings which cluster is meant.
-        let mut meant = parse_masters(self.masters.as_deref().unwrap_or_default(), "").unwrap_or_default();
+        let mut meant = parse_masters(&self.masters().unwrap_or_default(), "").unwrap_or_default();
         if meant.is_empty() && named.is_none() {
             meant = configured.to_vec();
         }
@@ -82,7 +98,7 @@ impl Context {
             None if let Some(mount) = InMount::only()? => mount,
             None => return Ok(None),
         };
-        let access = mount.access(&self.env, self.timeout_s).await?;
+        let access = mount.access(env, self.timeout_s).await?;
         Ok((meant.is_empty() || shares_master(&access, &meant)).then_some((mount, access)))
     }
 }
@@ -117,11 +133,7 @@ impl InMount {
         points.dedup();
 
         if let [first, second, ..] = &points[..] {
-            return Err(CliError::Usage(format!(
-                "without a credential, give a path in a mount, or change to one, such as {} or {}",
-                shown(first),
-                shown(second)
-            )));
+            return Err(StandInError::SeveralMounts(first.clone(), second.clone()));
         }
         Ok(points.first().and_then(|point| Self::of(point)))
     }
@@ -148,20 +160,19 @@ impl InMount {
         for dir in self.dirs() {
             match timeout(limit, PersonalAccess::below(env.clone(), &dir)).await {
                 Ok(Ok(access)) => return Ok(access),
-                Ok(Err(error)) if error.kind() == ErrorKind::PermissionDenied => cause = io_reason(&error),
+                Ok(Err(error)) if error.kind() == ErrorKind::PermissionDenied => cause = error.to_string(),
                 Ok(Err(error)) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
-                    cause = io_reason(&error);
+                    cause = error.to_string();
                     break;
                 }
                 Ok(Err(_)) | Err(_) => break,
             }
         }
 
-        let point = shown(&self.point);
-        Err(CliError::Failed(format!("you have no credential, and {point} gives you none: {cause}")))
+        Err(StandInError::Refused { point: self.point.clone(), cause })
     }
 }
 
 fn shown(path: &Path) -> String {
-    format::name(path.as_os_str().as_bytes())
+    dfs_telemetry::logging::escape(&path.to_string_lossy())
 }

@@ -1,25 +1,26 @@
 //! The mount table. Reading it never waits for a mount.
 
-use crate::Result;
-use crate::error::About;
 use dfs_env::mountinfo;
+use std::io;
 use std::path::{Path, PathBuf};
 
 /// All mount points, and whether each is of dfs.
-pub fn all() -> Result<Vec<(PathBuf, bool)>> {
-    let table = std::fs::read(mountinfo::OWN).about(mountinfo::OWN)?;
+pub fn all() -> io::Result<Vec<(PathBuf, bool)>> {
+    let table = std::fs::read(mountinfo::OWN)?;
     Ok(mountinfo::entries(&table).map(|entry| (entry.mount_point(), entry.is_dfs())).collect())
 }
 
-pub fn dfs_mounts() -> Result<Vec<PathBuf>> {
+pub fn dfs_mounts() -> io::Result<Vec<PathBuf>> {
     Ok(all()?.into_iter().filter_map(|(point, is_dfs)| is_dfs.then_some(point)).collect())
 }
 
+#[must_use]
 pub fn is_dfs_mount(dir: &Path) -> bool {
     dfs_mount_of(dir).is_some_and(|point| point == dir)
 }
 
 /// The mount point of the file system that holds an absolute path, if that is dfs. Symlinks are not resolved.
+#[must_use]
 pub fn dfs_mount_of(path: &Path) -> Option<PathBuf> {
     let above = all().ok()?.into_iter().filter(|(point, _)| path.starts_with(point));
     // Of equal mount points this takes the last, which covers the others.
@@ -28,6 +29,7 @@ pub fn dfs_mount_of(path: &Path) -> Option<PathBuf> {
 }
 
 /// Follows the symlinks of an absolute path until it enters a mount of dfs, as with a /home that is a link.
+#[must_use]
 pub fn resolve_outside_mounts(path: &Path) -> PathBuf {
     let mut reached = PathBuf::new();
     for name in path.components() {
@@ -41,6 +43,7 @@ pub fn resolve_outside_mounts(path: &Path) -> PathBuf {
 }
 
 /// Whether the last name of an absolute path is a symlink outside the mounts of dfs that leads into one.
+#[must_use]
 pub fn is_symlink_into_mount(path: &Path) -> bool {
     let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else { return false };
 

@@ -1,11 +1,17 @@
-//! Client settings. The masters come from the first of `--masters`, `DFS_MASTERS`,
-//! `~/.config/dfs/config.toml` and `/etc/dfs/client.toml`.
+//! How the `dfs` command and the Python package find their cluster and their credential.
+//!
+//! The masters come from the first of the user's choice, `DFS_MASTERS`, `~/.config/dfs/config.toml` and
+//! `/etc/dfs/client.toml`. A mount stands in for a user who lacks the settings or a credential.
 
-use crate::Result;
-use crate::error::CliError;
-use dfs_client::ClientConfig;
-use dfs_client::settings::{
-    AUTHORITY_VARIABLE, DEFAULT_PATH, SettingsError, load_with_credential, parse, parse_masters,
+pub mod mount_table;
+mod mounts;
+
+pub use mounts::{StandIn, StandInError};
+
+use crate::ClientConfig;
+use crate::settings::{
+    AUTHORITY_VARIABLE, CREDENTIAL_VARIABLE, DEFAULT_PATH, MASTERS_VARIABLE, SettingsError,
+    load_with_credential, parse, parse_masters,
 };
 use dfs_env::Env;
 use dfs_proto::limits::OPERATION_MS;
@@ -13,9 +19,21 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+/// What the user has chosen by options or arguments.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Choices {
+    /// Separated by commas.
+    pub masters: Option<String>,
+    pub credential: Option<PathBuf>,
+    pub config_file: Option<PathBuf>,
+    pub timeout_s: Option<u64>,
+}
+
 /// Why there are no settings.
+#[derive(Debug, thiserror::Error)]
+#[error("{line}")]
 pub struct Unusable {
-    pub error: CliError,
+    pub line: String,
     /// This user may not read them, or their credential.
     pub is_closed: bool,
     /// They name no master.
@@ -24,13 +42,31 @@ pub struct Unusable {
     pub masters: Vec<String>,
 }
 
-/// The settings for this run. Both files have the keys of `deploy/client.toml`.
-pub fn load(
+impl Choices {
+    /// The settings. Both files have the keys of `deploy/client.toml`.
+    pub fn load_settings(&self, env: &Env) -> Result<ClientConfig, Unusable> {
+        let config =
+            load(env, self.config_file.as_deref(), self.masters().as_deref(), self.credential.as_deref())?;
+        Ok(with_timeouts(config, self.timeout_s))
+    }
+
+    #[must_use]
+    pub fn has_credential(&self) -> bool {
+        self.credential.is_some()
+            || self.config_file.is_some()
+            || std::env::var_os(CREDENTIAL_VARIABLE).is_some_and(|path| !path.is_empty())
+    }
+
+    fn masters(&self) -> Option<String> {
+        self.masters.clone().or_else(|| std::env::var(MASTERS_VARIABLE).ok())
+    }
+}
+
+fn load(
     env: &Env,
     named_file: Option<&Path>,
     masters: Option<&str>,
     credential: Option<&Path>,
-    timeout_s: Option<u64>,
 ) -> Result<ClientConfig, Unusable> {
     let user_file =
         named_file.map(Path::to_owned).or_else(|| own_file(|name| std::env::var_os(name).map(PathBuf::from)));
@@ -61,10 +97,7 @@ pub fn load(
         config.authority_file = machine.authority_file;
     }
 
-    if config.name.is_empty() {
-        "dfs".clone_into(&mut config.name);
-    }
-    Ok(with_timeouts(config, timeout_s))
+    Ok(config)
 }
 
 fn explain(error: &SettingsError, user_file: Option<&Path>) -> Unusable {
@@ -85,12 +118,12 @@ fn explain(error: &SettingsError, user_file: Option<&Path>) -> Unusable {
     } else {
         error.to_string()
     };
-    Unusable { error: CliError::Usage(line), is_closed, is_empty, masters }
+    Unusable { line, is_closed, is_empty, masters }
 }
 
 /// Settings with the time-outs that the user asks for. Mounts may wait for ever for a cluster
 /// (`operation_timeout_s = 0`), commands do not.
-pub fn with_timeouts(mut config: ClientConfig, timeout_s: Option<u64>) -> ClientConfig {
+fn with_timeouts(mut config: ClientConfig, timeout_s: Option<u64>) -> ClientConfig {
     if let Some(seconds) = timeout_s {
         config.connect_timeout = Duration::from_secs(seconds.max(1));
         config.operation_timeout = Some(Duration::from_secs(seconds.max(1)));
@@ -100,6 +133,7 @@ pub fn with_timeouts(mut config: ClientConfig, timeout_s: Option<u64>) -> Client
 }
 
 /// The directory of the user's settings, credentials and current directories.
+#[must_use]
 pub fn user_dir() -> Option<PathBuf> {
     let variable = |name: &str| {
         if name == "HOME" { std::env::home_dir() } else { std::env::var_os(name).map(PathBuf::from) }
