@@ -65,7 +65,8 @@ impl<'c> IdentityRoots<'c> {
         } else {
             let query = TreeQuery { ino: InodeNo::ROOT.get(), source, ..TreeQuery::default() };
             let report = self.history.ask(Topic::IdentityRoots, query).await?.unwrap_or_default();
-            let occupied = report.occupied_roots.iter().map(|root| root.ino);
+            let occupied =
+                report.occupied_roots.iter().flat_map(|root| root.former.iter().copied().chain([root.ino]));
             let all = occupied.chain(report.awaited_roots.iter().copied()).map(lower_half).collect();
             Known {
                 all: RootSet(all),

@@ -227,7 +227,15 @@ impl Restore<'_> {
         let history = self.history;
         let Pair { target, source, live, guards } = pair;
         let (model, is_narrowed) = history.choose_model(pair, self.options, &self.originals).await?;
-        let inside = guards.with(model.permissions());
+
+        // Only its owner and root can give it the model's permissions.
+        let permissions = match live {
+            Some(live) if !history.cred.is_root() && live.uid != history.cred.uid => {
+                history.permissions(live).await?
+            }
+            _ => model.permissions(),
+        };
+        let inside = guards.with(permissions);
 
         let dir = if let Some(live) = live {
             history.check_owner(source, live)?;

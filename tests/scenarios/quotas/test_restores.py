@@ -112,3 +112,26 @@ def test_a_refused_restore_leaves_a_file_whose_removal_would_free_nothing(sandbo
 
     assert "400 bytes left" in cluster.dfs(*RESTORES["snapshot"], check=False).stderr
     assert (top / "old").samefile(top / "link")
+
+
+@pytest.mark.parametrize("source", RESTORES)
+def test_a_private_name_does_not_become_a_link_of_a_public_one(sandbox, source):
+    cluster, top = start(sandbox)
+    fill(top / "old", 1)
+    (top / "old/0").chmod(0o644)
+    (top / "old").chmod(0o700)
+    remove_backup(cluster, top)
+    (top / "new").chmod(0o755)
+
+    cluster.dfs(*RESTORES[source])
+    assert os.listdir(top / "old") == ["0"]
+    assert shared(top) == []
+
+
+def test_the_trash_restores_an_independent_copy_elsewhere(sandbox):
+    cluster, top = start(sandbox)
+    fill(top / "old", 1)
+    remove_backup(cluster, top)
+
+    cluster.dfs(*RESTORES["trash"], "--to", "/top/copy")
+    assert (top / "copy/0").stat().st_nlink == 1

@@ -49,7 +49,8 @@ impl Survivors<'_> {
         Ok(Some(ino))
     }
 
-    /// Whether one of a file's places admits each user and each identity that a name in `dir` would.
+    /// Whether one of a file's places admits each user and each identity that a name in `dir` would, and
+    /// none admits a further user.
     async fn opens_nothing(
         &self,
         live: &Attr,
@@ -62,14 +63,19 @@ impl Survivors<'_> {
         let mut roots = if self.roots.is_empty() { Vec::new() } else { path_to(history, dir).await? };
         roots.retain(|above| self.roots.contains(*above));
 
+        let rights = rights_on(live);
+        let mut is_covered = false;
         for place in places {
             let present = self.originals.guards_of(history, place).await?;
-            let has_same_roots = roots.iter().all(|root| place.contains(root));
-            if has_same_roots && !permissions.admit_more_behind(guards, &present, rights_on(live)) {
-                return Ok(true);
+            // Its users would read and change what is written under the restored name.
+            if permissions.admit_more_behind(&present, guards, rights) {
+                return Ok(false);
             }
+
+            let has_same_roots = roots.iter().all(|root| place.contains(root));
+            is_covered |= has_same_roots && !permissions.admit_more_behind(guards, &present, rights);
         }
-        Ok(false)
+        Ok(is_covered)
     }
 
     /// False: the user may not link the file, or it can have no further name. `replaces`: the name exists.

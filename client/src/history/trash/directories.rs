@@ -56,6 +56,11 @@ impl<'c> Directories<'c> {
         }
     }
 
+    /// Whether the entries get their former paths back.
+    pub fn is_in_place(&self) -> bool {
+        self.path == self.to
+    }
+
     /// The directory in which an entry gets the path `live`. None: it would reach more users there.
     pub async fn admit(
         &mut self,

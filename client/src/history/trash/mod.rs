@@ -81,6 +81,10 @@ async fn find_survivor(
     survivors: &Survivors<'_>,
 ) -> FsResult<Option<InodeNo>> {
     let Some((_, entry)) = names.first() else { return Ok(None) };
+    if !directories.is_in_place() {
+        return Ok(None);
+    }
+
     let guarded: Vec<_> =
         names.iter().map(|(target, _)| (target, directories.guards_of(&target.path))).collect();
     survivors.find(&entry.attr, &guarded).await
