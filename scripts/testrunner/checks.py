@@ -21,7 +21,7 @@ NEED_PROGRAMS = {"check/docs"}
 def language(path: Path) -> str | None:
     """Whether a file is "shell" or "python", by its suffix or its first line."""
     if path.suffix:
-        return {".sh": "shell", ".py": "python"}.get(path.suffix)
+        return {".sh": "shell", ".py": "python", ".pyi": "python"}.get(path.suffix)
     with path.open("rb") as file:
         interpreter = re.match(rb"#!.*\b(?:(python)3?|(?:ba|da)?sh)\b", file.readline(200))
     return ("python" if interpreter[1] else "shell") if interpreter else None

@@ -167,6 +167,7 @@ class Selection(unittest.TestCase):
 
     def test_new_scripts_are_linted_and_released_ones_are_not(self):
         self.assertIn("tests/checks/runner.py", checks.linted("python"))
+        self.assertLessEqual({"python/dfs/filesystem.py", "python/dfs/_native.pyi"}, set(checks.linted("python")))
         self.assertIn("tests/checks/units.sh", checks.linted("shell"))
         self.assertNotIn("scripts/quickstart", checks.linted("shell"))
         with tempfile.TemporaryDirectory() as folder:
