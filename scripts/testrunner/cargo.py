@@ -18,6 +18,8 @@ from .paths import CACHE, ROOT, TARGET
 PROFILE = "checked"
 WORKSPACE = ["--locked", "--profile", PROFILE, "--workspace"]
 PROGRAMS = ["dfs", "dfs-master", "dfs-chunkd", "dfs-mount"]
+# Only `--lib` builds libdfs_python.so, because no program or test depends on it.
+PRODUCTS = ["--bins", "--lib"]
 BUILD_SECONDS = 3600
 LOCK_SECONDS = 2 * 3600
 # Huge pages for the compiler's allocator: page faults are expensive in a virtual machine.
@@ -82,13 +84,13 @@ def adopt(clone: Path = ROOT) -> None:
 
 def build_tests() -> list[TestBinary]:
     """Builds every test binary, and the programs in the same profile."""
-    return _build_tests("--bins", "--tests")
+    return _build_tests(*PRODUCTS, "--tests")
 
 
 def build_programs() -> Path:
-    """Builds only the programs of `build_tests`, and returns their directory."""
+    """Builds only the programs of `build_tests` and the Python library, and returns their directory."""
     # Without any test, cargo would leave out the features of the dev-dependencies and compile everything again.
-    _build_tests("--bins", "--test", "systemd")
+    _build_tests(*PRODUCTS, "--test", "systemd")
     return TARGET / PROFILE
 
 
@@ -112,8 +114,8 @@ def _build_tests(*targets: str) -> list[TestBinary]:
 
 
 def build_release(clone: Path = ROOT) -> Path:
-    """Builds the programs as scripts/quickstart does, and returns their directory."""
-    _cargo("build", "-q", "--locked", "--release", "--workspace", "--bins", cwd=clone)
+    """Builds the programs as scripts/quickstart does, and the Python library if the clone has one. Returns their directory."""
+    _cargo("build", "-q", "--locked", "--release", "--workspace", *PRODUCTS, cwd=clone)
     return TARGET / "release"
 
 
