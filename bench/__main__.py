@@ -64,7 +64,7 @@ def run_separate(flag: str, arguments: list[str]) -> None:
         build()
     if flag == "--console":
         scenarios.install(["console/file_pages"])
-        python = str(Path(scenarios.pytest_program()).with_name("python3"))
+        python = str(Path(scenarios.pytest_program("console/file_pages")).with_name("python3"))
     os.execv(python, [python, "-B", "-P", "-m", SEPARATE[flag], *arguments])
 
 

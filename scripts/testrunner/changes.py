@@ -54,6 +54,7 @@ RULES: dict[str, list[str]] = {
     "master/*/history/*": ["history/trash", "history/versions", "history/undo"],
     "master/*/monitor/*": ["audit", "people/top", "people/watch"],
     "master/*/namespace/*": ["cluster/two_mounts", "quotas"],
+    "master/state/src/query/path.rs": ["python/names"],
     "master/raft/*": ["masters/power_cuts", "masters/wiped_master", "masters/checkpoint_transfer", "machines/masters"],
     "master/state/*": ["compatibility/stored_data", "posix/pjdfstest"],
     "master/raft/src/storage/*": ["engines"],
@@ -63,7 +64,8 @@ RULES: dict[str, list[str]] = {
     "client/src/data/*": ["posix/fsx", "bytes/stress", "bytes/parallel_writes", "replication/striping", "defaults/many_cores"],
     "client/src/data/disk_cache/*": ["disk_cache", "cold_reads/traffic"],
     "client/src/data/re*": ["cold_reads/traffic"],
-    "client/src/facade/*": ["commands/files", "gateway/s3"],
+    "client/src/discovery/*": ["commands", "people/personal", "python/processes"],
+    "client/src/facade/*": ["commands/files", "gateway/s3", "python"],
     "client/src/history/*": ["history/undo"],
     "client/src/journal/*": ["journal"],
     "client/src/session/*": ["faults/outages"],
@@ -79,6 +81,7 @@ RULES: dict[str, list[str]] = {
     "cli/src/machine_files/*": ["install/three_machines"],
     "mirror/*": ["mirror/passes", "mirror/comparison", "mirror/failover"],
     "csi/*": ["kubernetes/driver", "kubernetes/restarts", "kubernetes/security"],
+    "python/*": ["python"],
     "gateway/src/*": ["gateway/guards", "compatibility/generated"],
     "gateway/src/s3/*": ["gateway/s3", "gateway/versions", "gateway/object_lock", "gateway/acls"],
     "gateway/src/webdav/*": ["gateway/webdav"],
@@ -103,6 +106,7 @@ RULES: dict[str, list[str]] = {
     "tests/fixtures/*": ["compatibility", "unit/master"],
     "tests/model/*": ["posix/model", "everyday/model"],
     "tests/harness/*": ["commands/files", "mount/names", "faults/gateways", "benchmarks"],
+    "tests/harness/python_package.py": ["python"],
     "tests/sim/*": ["sim"],
 }
 

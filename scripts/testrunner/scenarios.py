@@ -55,8 +55,12 @@ FULL_TIMEOUTS = {
     "bytes/stress": 1800,
 }
 
-PYTHON_PACKAGES = ["pytest==9.2.0", "pytest-xdist==3.9.0", "boto3==1.45.15", "playwright==1.66.1", "grpcio==1.86.1"]
+PYTEST = "pytest==9.2.0"
+FSSPEC = "fsspec==2027.1.0"
+PYTHON_PACKAGES = [PYTEST, "pytest-xdist==3.9.0", "boto3==1.45.15", "playwright==1.66.1", "grpcio==1.86.1"]
 PYTHON_PACKAGES += ["pyyaml==6.0.5"]
+# These have a virtual environment of their own.
+OWN_PYTHON_PACKAGES = {"python": [PYTEST, FSSPEC, "pyarrow==27.0.0", "zarr==3.1.6", "pandas==3.1.2"]}
 AXE = ["axe-core@4.14.2"]
 PACKAGES = {
     "fusermount3": "fuse3",
@@ -118,6 +122,7 @@ EXTRA_PACKAGES = {
     "mount/deep_queues": {"fio": "fio"},
     "mount/sizes": {"strace": "strace"},
     "mount/old_kernel": {"qemu-system-x86_64": "qemu-system-x86", "busybox": "busybox-static", "strip": "binutils", "/usr/bin/python3": "python3"},
+    "python": {"/usr/bin/python3": "python3"},
 }
 HELM = ("kubernetes-helm", "4.2.0", "helm")
 # Each is a package, its version, and one of its programs.
@@ -193,13 +198,18 @@ def install(selected: list[str]) -> None:
         tools.conda(*package)
     if keys & NEED_S3_SERVER:
         tools.conda("garage", "2.2.0")
-    if not all(map(is_script, selected)):
-        pytest_program()
+    for name in selected:
+        if not is_script(name):
+            pytest_program(name)
+
+
+def pytest_program(name: str) -> str:
+    return pytest_with(*look_up(OWN_PYTHON_PACKAGES, name, PYTHON_PACKAGES))
 
 
 @functools.cache
-def pytest_program() -> str:
-    return str(tools.python_packages(PYTHON_PACKAGES) / "pytest")
+def pytest_with(*packages: str) -> str:
+    return str(tools.python_packages(list(packages)) / "pytest")
 
 
 def build_releases(selected: list[str]) -> dict[str, str]:
@@ -235,10 +245,10 @@ def part(name: str, env: dict[str, str], *, full: bool) -> Part:
     parallel = [f"--numprocesses={workers[name]}"] if name in workers else []
     return Part(
         name,
-        [pytest_program(), "--color=no", *parallel, *files],
+        [pytest_program(name), "--color=no", *parallel, *files],
         timeout=timeout,
         load=load,
         counting=Counting.PYTEST,
         env=env | {"PYTHONDONTWRITEBYTECODE": "1"},
-        unavailable=tools.missing(pytest_program()),
+        unavailable=tools.missing(pytest_program(name)),
     )

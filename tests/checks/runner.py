@@ -146,7 +146,7 @@ class Selection(unittest.TestCase):
         self.assertLessEqual({*loads.RESERVED, *loads.FULL_LOADS, *scenarios.FULL_WORKERS, *scenarios.FULL_ONLY}, known)
 
         tables = [scenarios.CRATES, scenarios.EXTRA_PACKAGES, scenarios.FULL_TIMEOUTS, scenarios.NEED_S3_SERVER]
-        named = set().union(*tables)
+        named = set().union(*tables, scenarios.OWN_PYTHON_PACKAGES)
         self.assertEqual(named - known - set(map(scenarios.family, known)), set())
         for name in filter(scenarios.is_script, known):
             self.assertTrue(os.access(scenarios.FILES[name][0], os.X_OK), name)
@@ -224,6 +224,10 @@ class Changes(unittest.TestCase):
         self.assertLessEqual({"journal/replay", "journal/safety"}, self.affected("tests/scenarios/journal/conftest.py"))
         self.assertIn("faults/outages", self.affected("tests/faults/outages/test_fencing.py"))
         self.assertIn("posix/promises", self.affected("tests/posix/promises.py"))
+
+    def test_the_python_package_needs_its_scenarios_and_its_linters(self):
+        self.assertLessEqual({"check/ruff", "check/mypy", "python/abstract", "python/forks"}, self.affected("python/dfs/_native.pyi"))
+        self.assertLessEqual({"check/clippy", "python/abstract"}, self.affected("python/src/file.rs"))
 
     def test_every_rule_matches_a_file_and_names_parts_of_the_gate(self):
         names = {*self.KNOWN, *map(scenarios.family, self.KNOWN), changes.FEW_SEEDS}

@@ -1,0 +1,1 @@
+"""The Python package, on a local cluster with TLS and credentials."""
