@@ -40,6 +40,7 @@ RESERVED: dict[str, float] = {
 FULL_LOADS: dict[str, float] = {
     "install/from_source": 2,
     "install/packages": 1,
+    "install/wheel": 2,
     "kubernetes/cluster": 1,
     "mirror/site_loss": 1.5,
     "mount/memory": 2,

@@ -23,7 +23,7 @@ FAULT_SUITES = {
 # The commit of the last release, and the variable that names its programs.
 RELEASES = {"0.3.0": ("6659bbe", "DFS_OLD_BIN_DIR")}
 # These build dfs or its packages, or boot a kernel. The gate also leaves out what runs an earlier release.
-FULL_ONLY = {"install/containers", "install/from_source", "install/packages", "mount/old_kernel"}
+FULL_ONLY = {"install/containers", "install/from_source", "install/packages", "install/wheel", "mount/old_kernel"}
 # It repeats long scenarios with the other state engine.
 FULL_ONLY |= {"engines/scripts"}
 # It starts a Kubernetes.

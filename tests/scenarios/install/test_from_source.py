@@ -1,14 +1,13 @@
 """cargo install, and the README's steps, on a clone of HEAD."""
 
 import os
-import tempfile
-from pathlib import Path
 
 import pytest
 
-from harness.basics import ROOT, run
+from harness.basics import ROOT
 
 from .shell import CACHE, sh
+from .source import quickly_built_clone
 
 pytestmark = pytest.mark.needs("cargo", "git")
 
@@ -39,24 +38,7 @@ def with_private_mnt(commands, cwd):
 
 @pytest.fixture(scope="module")
 def clone():
-    """Cargo may need the registry, so the builds run outside a sandbox. They share their dependencies."""
-    profile = {"OPT_LEVEL": "0", "LTO": "off", "DEBUG": "false", "CODEGEN_UNITS": "16"}
-    variables = {
-        f"CARGO_PROFILE_{name}_{key}": value for name in ("RELEASE", "DIST") for key, value in profile.items()
-    }
-    variables |= {"CARGO_TARGET_DIR": str(TARGET), "AWS_LC_SYS_NO_JITTER_ENTROPY": "1"}
-    # The profiles' levels for single packages override the variables, but not this flag.
-    variables["RUSTFLAGS"] = "-Copt-level=0 -Cdebug-assertions=off"
-
-    parent = os.environ.get("DFS_TEST_DIR", "/var/tmp")
-    with tempfile.TemporaryDirectory(dir=parent) as work, pytest.MonkeyPatch.context() as patch:
-        patch.delenv("DFS_BIN_DIR", raising=False)
-        for name, value in variables.items():
-            patch.setenv(name, value)
-
-        clone = Path(work, "clone")
-        run("git", "clone", "-q", ROOT, clone)
-        run("cargo", "fetch", "--locked", cwd=clone)
+    with quickly_built_clone(TARGET) as clone:
         (clone / "target").mkdir()
         (clone / "target/release").symlink_to(TARGET / "release")
         yield clone
@@ -85,8 +67,9 @@ def bare_sandbox(sandbox):
 
 
 def test_packages_are_built_from_source(clone):
-    sh("scripts/package", cwd=clone, seconds=1500)
+    sh("scripts/package", cwd=clone, seconds=2400)
     assert list(clone.glob("target/package/dfs-server_*.deb"))
+    assert list(clone.glob("target/package/dfs-*.whl"))
 
 
 def test_the_steps_of_the_readme_work(clone, bare_sandbox):
