@@ -15,7 +15,7 @@ from harness.sandbox import Sandbox, isolate_mounts
 from testrunner import scenarios, tools
 
 from . import rounds, table
-from .features import disks, erasure, gateway, history, image, tenants, watch
+from .features import disks, erasure, gateway, history, image, python, tenants, watch
 from .options import Options, matches, parse
 from .processes import ORDINARY, TEAM, Failure
 from .suites import everyday, many_mounts, micro, programs, round_trips, scale_out, shared, two_mounts
@@ -41,6 +41,7 @@ FEATURES = {
     "image": image.measure,
     "gateway": gateway.measure,
     "erasure": erasure.measure,
+    "python": python.measure,
 }
 # Packages in tests/ with command lines of their own.
 SEPARATE = {"--scale": "scale"} | {
@@ -53,19 +54,19 @@ def misuse(message: str) -> NoReturn:
     sys.exit(2)
 
 
-def build() -> None:
+def build(*more: str) -> None:
     if not os.environ.get("DFS_BIN_DIR"):
-        subprocess.run(["cargo", "build", "--release", "--locked", "--bins"], cwd=ROOT, check=True)
+        subprocess.run(["cargo", "build", "--release", "--locked", "--bins", *more], cwd=ROOT, check=True)
 
 
 def run_separate(flag: str, arguments: list[str]) -> None:
-    python = sys.executable
+    interpreter = sys.executable
     if "--help" not in arguments:
         build()
     if flag == "--console":
         scenarios.install(["console/file_pages"])
-        python = str(Path(scenarios.pytest_program("console/file_pages")).with_name("python3"))
-    os.execv(python, [python, "-B", "-P", "-m", SEPARATE[flag], *arguments])
+        interpreter = str(Path(scenarios.pytest_program("console/file_pages")).with_name("python3"))
+    os.execv(interpreter, [interpreter, "-B", "-P", "-m", SEPARATE[flag], *arguments])
 
 
 def install(packages: dict[str, str]) -> None:
@@ -83,12 +84,16 @@ def install(packages: dict[str, str]) -> None:
 
 
 @contextlib.contextmanager
-def isolated(packages: dict[str, str]) -> Iterator[Sandbox]:
+def isolated(packages: dict[str, str], *, with_python: bool = False) -> Iterator[Sandbox]:
     """A sandbox in a mount namespace, with its own /run and its own users."""
     if os.geteuid() != 0 or not os.access("/dev/fuse", os.W_OK):
         raise Failure("it needs root and /dev/fuse")
     install(packages | {"ip": "iproute2"})
-    build()
+    if with_python:
+        python.install_peers()
+        build("--workspace", "--lib")
+    else:
+        build()
 
     isolate_mounts()
     with Sandbox() as sandbox:
@@ -148,7 +153,9 @@ def run_feature(options: Options) -> None:
     labels_in(options.out, options)
 
     lines = []
-    with isolated({"fio": "fio", "curl": "curl"}) as sandbox, rounds.logs_kept_after_error(sandbox):
+    with_python = options.benchmark == "python"
+    packages = {} if with_python else {"fio": "fio", "curl": "curl"}
+    with isolated(packages, with_python=with_python) as sandbox, rounds.logs_kept_after_error(sandbox):
         for line in FEATURES[options.benchmark](sandbox, options):
             print(line, flush=True)
             lines.append(f"{line}\n")

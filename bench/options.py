@@ -36,6 +36,7 @@ FEATURES = {
     "image": "the space and read speed of an image after ten random overwrites",
     "gateway": "S3 and WebDAV against dfs get and put; listings and memory",
     "erasure": "4+2 against three replicas, healthy and degraded",
+    "python": "the Python package against a mount and s3fs: shuffled files, a stream, memory",
 }
 EPILOG = """\
 These come first, and have their own --help:

@@ -61,6 +61,8 @@ PYTHON_PACKAGES = [PYTEST, "pytest-xdist==3.9.0", "boto3==1.45.15", "playwright=
 PYTHON_PACKAGES += ["pyyaml==6.0.5"]
 # These have a virtual environment of their own.
 OWN_PYTHON_PACKAGES = {"python": [PYTEST, FSSPEC, "pyarrow==27.0.0", "zarr==3.1.6", "pandas==3.1.2"]}
+# What `scripts/bench --python` compares the package with.
+S3FS_PACKAGES = [FSSPEC, "s3fs==2027.1.0"]
 AXE = ["axe-core@4.14.2"]
 PACKAGES = {
     "fusermount3": "fuse3",
@@ -198,6 +200,9 @@ def install(selected: list[str]) -> None:
         tools.conda(*package)
     if keys & NEED_S3_SERVER:
         tools.conda("garage", "2.2.0")
+    # Its sandbox reaches no registry.
+    if "benchmarks/others" in keys:
+        tools.system_python_packages(S3FS_PACKAGES)
     for name in selected:
         if not is_script(name):
             pytest_program(name)

@@ -17,6 +17,7 @@ INSTALL_SECONDS = 1800
 PYTHON_LINTERS = ["ruff==0.17.9", "mypy==2.5.0"]
 SCRIPT_LINTERS = ["eslint@10.17.0", "@eslint/js@10.0.1", "typescript@7.1.2"]
 FORMATTERS = ["@bufbuild/buf@1.76.0", "prettier@3.10.3"]
+SYSTEM_PIP = "/usr/bin/pip3"
 UNITS = Path("/lib/systemd/system")
 # Debian starts these on all addresses when it installs them. The tests run their own.
 NETWORK_SERVERS = ["smbd.service", "nmbd.service", "nfs-ganesha.service", "rpcbind.socket", "rpcbind.service"]
@@ -114,6 +115,17 @@ def python_packages(packages: list[str]) -> Path:
         if _install(" ".join(packages), create, [str(prefix / "bin" / "pip"), "install", "-q", *packages]):
             complete.touch()
     return prefix / "bin"
+
+
+def system_python_packages(packages: list[str]) -> Path:
+    """Installs pinned packages for the system's interpreter, which every user can run. Returns their directory."""
+    debian({SYSTEM_PIP: "python3-pip"}, recommends=False)
+    interpreter = Path(SYSTEM_PIP).with_name("python3").resolve()
+    prefix = TOOLS / "-".join(["system", interpreter.name, *packages]).replace("==", "")
+    complete = prefix / "complete"
+    if not complete.exists() and _install(" ".join(packages), [SYSTEM_PIP, "install", "-q", "--upgrade", "--target", str(prefix), *packages]):
+        complete.touch()
+    return prefix
 
 
 def npm_packages(packages: list[str]) -> Path:

@@ -27,6 +27,7 @@ CASES = {
     "image": (["--image", "--replicas", 1], "sequential read"),
     "gateway": (["--gateway"], "the listings too"),
     "erasure": (["--erasure"], "2 killed"),
+    "python": (["--python"], "idle worker, s3fs"),
 }
 
 
