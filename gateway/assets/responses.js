@@ -648,6 +648,7 @@
  *   "snapshots-above": SnapshotAbove[],
  *   "storage": Storage,
  *   "trash": Trash,
+ *   "trash-rows": FoundInTrash,
  *   "trends": Trends,
  *   "upload": NextPiece,
  *   "usage": Usage,
