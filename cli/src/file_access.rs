@@ -42,8 +42,17 @@ pub struct Remote {
 
 pub struct Start {
     pub path: Vec<u8>,
-    /// It is the shell's directory in a mount.
-    pub is_shells: bool,
+    pub origin: Origin,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Origin {
+    /// The shell's directory in a mount.
+    Shell,
+    /// `dfs cd` or the environment.
+    Chosen,
+    /// The root, because the shell is in no mount.
+    Default,
 }
 
 /// Whether a path's last component is followed when it is a symlink.

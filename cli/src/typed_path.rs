@@ -14,12 +14,13 @@
 //!
 //! A session with a personal credential exists only beside a mount. For it, a path may get into the mount
 //! through symlinks, and is refused if it leads to different files both ways. Such a symlink never stands for
-//! its target where the name is to be removed, moved or replaced.
+//! its target where the name is to be removed, moved or replaced. Its relative paths start in the shell's
+//! directory also outside a mount, and must lead into one.
 
 use crate::current_dir::{CWD_VARIABLE, CurrentDir};
 use crate::error::{About, CliError};
 use crate::file_access::{
-    Last, Place, Remote, SYMLINKS_MAX, Start, components, ends_with_dot, join, missing,
+    Last, Origin, Place, Remote, SYMLINKS_MAX, Start, components, ends_with_dot, join, missing,
 };
 use crate::{Result, format};
 use dfs_client::InodeNo;
@@ -112,7 +113,11 @@ impl Remote {
         }
 
         let start = self.start().await?;
-        if start.is_shells {
+        if self.is_personal && start.origin == Origin::Default {
+            return Box::pin(self.relative_to_local_dir(path, needs, last)).await;
+        }
+
+        if start.origin == Origin::Shell {
             let local = path.to_vec();
             let follows = follows(last, path);
             let depth = components(&start.path).len();
@@ -124,6 +129,15 @@ impl Remote {
             return Err(CliError::Usage(format!("'{}' {cause}: give an absolute path", format::name(path))));
         }
         Ok(join(&start.path, path))
+    }
+
+    /// A mount's user means by a relative path what other programs do, and never one below the root.
+    async fn relative_to_local_dir(&self, path: &[u8], needs: Needs, last: Last) -> Result<Vec<u8>> {
+        let dir = std::env::current_dir().about("the shell's directory")?;
+        let translated = self.translated(&join(dir.as_os_str().as_bytes(), path), needs, last).await?;
+        translated.ok_or_else(|| {
+            CliError::Usage(format!("'{}' is not in a mount of dfs: give a path that is", format::name(path)))
+        })
     }
 
     /// Where relative paths start.
@@ -157,19 +171,21 @@ impl Remote {
             if is_relative(&path) {
                 return Err(CliError::Usage(format!("{CWD_VARIABLE}: not an absolute path")));
             }
-            return Ok(Start { path, is_shells: false });
+            return Ok(Start { path, origin: Origin::Chosen });
         }
 
         let Some(choice) = self.current_dir.get()? else {
-            let shell = self.shell_dir().await?;
-            return Ok(Start { is_shells: shell.is_some(), path: shell.unwrap_or_else(|| b"/".to_vec()) });
+            return Ok(match self.shell_dir().await? {
+                Some(path) => Start { path, origin: Origin::Shell },
+                None => Start { path: b"/".to_vec(), origin: Origin::Default },
+            });
         };
 
         if choice.shell_has_moved()
             && let Some(shell) = self.shell_dir().await?
         {
             if shell == choice.path {
-                return Ok(Start { path: shell, is_shells: true });
+                return Ok(Start { path: shell, origin: Origin::Shell });
             }
             return Err(CliError::Usage(format!(
                 "a relative path is ambiguous: `dfs cd` chose {}, but the shell has moved to {} since. Give an \
@@ -178,7 +194,7 @@ impl Remote {
                 format::name(&shell)
             )));
         }
-        Ok(Start { path: choice.path, is_shells: false })
+        Ok(Start { path: choice.path, origin: Origin::Chosen })
     }
 
     /// The cluster's path of the process's working directory. None: that is in no mount of dfs.

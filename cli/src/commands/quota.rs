@@ -9,6 +9,7 @@ use crate::output::table;
 use crate::{Result, format, json};
 use dfs_client::v1::{AccountUsage, Quota, SetAllowance};
 use dfs_client::{FsResult, InodeNo};
+use dfs_proto::posix::permissions;
 use dfs_proto::quota::Account;
 use dfs_proto::units::{SizeError, parse_bytes};
 use std::ffi::OsString;
@@ -140,6 +141,11 @@ pub async fn run(context: &Context, remote: &Remote, command: Command) -> Result
                 }
             }
             lines.sort_by_cached_key(|line| line.path.clone());
+
+            // The leader omits the quotas that the user may not see.
+            if lines.is_empty() {
+                remote.client.access(&remote.cred, ino, permissions::EXEC).await.about(place.shown())?;
+            }
 
             if context.output.json {
                 return context.output.value(&lines.iter().map(|line| &line.usage).collect::<Vec<_>>());

@@ -240,6 +240,25 @@ def test_a_bind_mount_gives_only_its_directory_and_a_read_only_one_no_changes(si
     assert sorted(os.listdir(home / "project")) == ["b", "c", "raw"]
 
 
+def test_a_relative_path_outside_a_mount_is_the_shells(site):
+    home = make_home(site, "relative/ann", ANN)
+    closed = make_home(site, "relative/ben", BEN)
+    site.dfs("quota", "set", "/relative/ben", "--bytes", "1MiB")
+    ann = Person(site, ANN)
+    ann.shell(f"cd {home}; echo kept >thesis; sync thesis; rm thesis")
+    site.dfs("sync", site.top)
+    local = site.home / "relative"
+    local.mkdir(0o755)
+    (local / "papers").symlink_to(home)
+
+    for command in (("trash", "empty", "."), ("rm", "-r", "relative/ann")):
+        ann.refused("is not in a mount of dfs", *command, status=2, cwd=local)
+    ann.dfs("trash", "restore", "papers/thesis", cwd=local)
+    assert (home / "thesis").read_text() == "kept\n"
+
+    ann.refused("Permission denied", "quota", "ls", closed)
+
+
 def test_a_mounts_path_never_stands_for_the_same_path_in_the_trash(site):
     home = make_home(site, "twin/ann", ANN)
     Person(site, ANN).shell(f"cd {home}; mkdir -p old mnt/old; rmdir old mnt/old")
