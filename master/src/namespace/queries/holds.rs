@@ -26,6 +26,12 @@ pub(super) fn hold_now(link: &SessionLink, hold: &hold::Op) -> Answer {
             if tables.serves(link.session, link.generation) && tables.opens.close(link.session, ino) {
                 let granted = tables.locks.table.release_file(ino, link.session);
                 tables.locks.wake(granted);
+
+                // A query may have got a lease between the client's return and this close.
+                if link.leases_only_open_files {
+                    tables.leases.recall_from(link.session, ino, namespace.now());
+                    tables.dispatch();
+                }
             }
             empty()
         }

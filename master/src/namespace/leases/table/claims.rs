@@ -260,6 +260,15 @@ impl LeaseTable {
         !self.others_allow(session, ino, Kind::Write, &[Stage::Waiting, Stage::Passed])
     }
 
+    /// Recalls one session's lease, although no claim needs that.
+    pub fn recall_from(&mut self, session: SessionId, ino: InodeNo, now: Duration) {
+        let Some(lease) = self.lease(session, ino).copied() else { return };
+        self.recalled.insert((session, ino), Recalled { keep: None, needed: None, since: now });
+        if lease.sent == Some(lease.kind) {
+            self.actions.recalls.push(Recall { session, ino, grant: lease.grant, keep: None });
+        }
+    }
+
     /// Recalls the read leases on an inode before any claim needs that.
     pub fn recall_early(&mut self, ino: InodeNo, now: Duration) {
         if self.writer(ino).is_none() {
