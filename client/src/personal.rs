@@ -35,6 +35,8 @@ pub struct PersonalAccess {
     pub config: ClientConfig,
     /// The cluster refuses clients without a credential.
     pub is_required: bool,
+    /// The local directory that is the session's root. None: the root is the cluster's.
+    pub root: Option<PathBuf>,
 }
 
 impl PersonalAccess {
@@ -53,12 +55,19 @@ impl PersonalAccess {
             authority_file: reply.authority_file.map(|path| OsString::from_vec(path).into()),
             ..ClientConfig::new(reply.masters)
         };
-        let Some(personal) = reply.personal else { return Ok(Self { env, config, is_required: false }) };
+        let Some(personal) = reply.personal else {
+            return Ok(Self { env, config, is_required: false, root: None });
+        };
 
         let credential = Credential::new(personal.certificates.unwrap_or_default(), key)?;
         let tls = MutualTls::new(&env, credential, None)?.with_issuer(Mount { dir: dir.to_owned() });
         tokio::spawn(keep_renewed(tls.clone()));
-        Ok(Self { env: tls.into_env(env), config, is_required: personal.is_required })
+        Ok(Self {
+            env: tls.into_env(env),
+            config,
+            is_required: personal.is_required,
+            root: Some(dir.to_owned()),
+        })
     }
 }
 

@@ -5,6 +5,7 @@ use crate::process::{Process, lock};
 use dfs_client::discovery::{Choices, Unusable};
 use dfs_client::{Client, ClientConfig, ErrorCode, FileSystem, FsError, FsResult};
 use dfs_env::Env;
+use dfs_proto::FeatureLevel;
 use pyo3::prelude::*;
 use std::collections::HashMap;
 use std::io;
@@ -73,13 +74,24 @@ async fn connect(choices: &Choices) -> FsResult<FileSystem> {
     };
 
     let client = Client::connect(env, config).await?;
-    Ok(FileSystem::from_client(client, dfs_client::internal::process_cred()).following_symlinks())
+    let fs = FileSystem::from_client(client, dfs_client::internal::process_cred()).following_symlinks();
+    if fs.feature_level() < FeatureLevel::V8 {
+        fs.shutdown().await?;
+        let why = "the Python package needs feature level 8: run `dfs cluster upgrade`";
+        return Err(FsError::new(ErrorCode::ErrorNotSupported, why));
+    }
+    Ok(fs)
 }
 
 async fn find_cluster(choices: &Choices) -> FsResult<(Env, ClientConfig)> {
     let env = Env::real();
     let stand_in = choices.stand_in(&env, &[]).await;
     if let Some(mount) = stand_in.map_err(|error| FsError::new(ErrorCode::ErrorAccess, error.to_string()))? {
+        // Paths would begin in a directory that depends on the working directory.
+        if mount.is_partial {
+            let why = "the mount gives you access to only a part of itself: pass credential=";
+            return Err(FsError::new(ErrorCode::ErrorAccess, why));
+        }
         return Ok((mount.env, mount.config));
     }
 

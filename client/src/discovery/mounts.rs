@@ -19,6 +19,8 @@ const DESCRIPTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// A mount that stands in for the settings and the credential.
 pub struct StandIn {
     pub point: PathBuf,
+    /// The session's root is below the mount's top.
+    pub is_partial: bool,
     /// With the personal credential.
     pub env: Env,
     pub config: ClientConfig,
@@ -54,6 +56,7 @@ impl Choices {
         };
 
         Ok(found.map(|(mount, access)| StandIn {
+            is_partial: access.root.is_some_and(|root| root != mount.point),
             point: mount.point,
             env: access.env,
             config: with_timeouts(access.config, self.timeout_s),
