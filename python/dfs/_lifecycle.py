@@ -41,4 +41,4 @@ def after_fork_in_child() -> None:
 
 
 atexit.register(finish)
-os.register_at_fork(before=_native.before_fork, after_in_parent=_native.after_fork_in_parent, after_in_child=after_fork_in_child)
+os.register_at_fork(after_in_child=after_fork_in_child)

@@ -19,7 +19,7 @@ mod _native {
     #[pymodule_export]
     use crate::file::File;
     #[pymodule_export]
-    use crate::process::{after_fork_in_child, after_fork_in_parent, before_fork};
+    use crate::process::after_fork_in_child;
     #[pymodule_export]
     use crate::session::end_sessions;
     #[pymodule_export]

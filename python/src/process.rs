@@ -13,7 +13,7 @@ use std::cell::RefCell;
 use std::mem::ManuallyDrop;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard, mpsc};
+use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError, RwLock, RwLockWriteGuard, mpsc};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
@@ -53,14 +53,20 @@ pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Process {
     /// None: this process has made no call yet.
-    pub fn running(_: Python<'_>) -> Option<&'static Self> {
+    pub fn running() -> Option<&'static Self> {
         lock(&CURRENT).filter(|process| process.pid == std::process::id())
     }
 
-    pub fn current(py: Python<'_>) -> PyResult<&'static Self> {
-        if let Some(process) = Self::running(py) {
+    pub fn current(_: Python<'_>) -> PyResult<&'static Self> {
+        if let Some(process) = Self::running() {
             return Ok(process);
         }
+
+        static HOOKS: Once = Once::new();
+        // SAFETY: Python never unloads an extension, so both functions last as long as the process.
+        HOOKS.call_once(|| {
+            _ = unsafe { libc::pthread_atfork(Some(pause_for_fork), Some(resume_after_fork), None) }
+        });
 
         let threads = Arc::new(AtomicUsize::new(0));
         let started = Arc::clone(&threads);
@@ -93,9 +99,6 @@ impl Process {
         work: impl AsyncFnOnce() -> T + Send,
         stop: impl FnOnce() -> bool + Send,
     ) -> PyResult<T> {
-        // The garbage collector may close a file between the hooks of a fork.
-        drop(PAUSE.take());
-
         py.detach(|| {
             let mut future = Box::pin(work());
             let outcome = self.poll_to_end(future.as_mut());
@@ -120,7 +123,10 @@ impl Process {
             thread::park_timeout(SIGNAL_INTERVAL);
             if signals_checked.elapsed() >= SIGNAL_INTERVAL {
                 signals_checked = Instant::now();
-                #[expect(clippy::redundant_closure_for_method_calls, reason = "the method has a fixed lifetime")]
+                #[expect(
+                    clippy::redundant_closure_for_method_calls,
+                    reason = "the method has a fixed lifetime"
+                )]
                 Python::try_attach(|py| py.check_signals()).transpose()?;
             }
         }
@@ -163,16 +169,12 @@ impl Wake for Unpark {
     }
 }
 
-#[pyfunction]
-pub fn before_fork(py: Python<'_>) {
-    // Without the GIL, because another thread that is about to fork may have the gate.
-    if let Some(process) = Process::running(py) {
-        py.detach(|| PAUSE.set(Some(process.pause())));
-    }
+/// Runs inside fork(2). Python's hooks run earlier, and wait for locks whose holders may be in a call.
+extern "C" fn pause_for_fork() {
+    PAUSE.set(Process::running().map(Process::pause));
 }
 
-#[pyfunction]
-pub fn after_fork_in_parent() {
+extern "C" fn resume_after_fork() {
     drop(PAUSE.take());
 }
 

@@ -109,7 +109,7 @@ async fn find_cluster(choices: &Choices) -> FsResult<(Env, ClientConfig)> {
 /// Spares the leader the wait for their expiry. A later call opens a new session.
 #[pyfunction]
 pub fn end_sessions(py: Python<'_>) -> PyResult<()> {
-    let Some(process) = Process::running(py) else { return Ok(()) };
+    let Some(process) = Process::running() else { return Ok(()) };
     let sessions = std::mem::take(&mut *lock(&process.sessions.0));
 
     let end = async move || {
