@@ -27,8 +27,14 @@ def finish_at_exit() -> None:
 
 def finish() -> None:
     """Ends the sessions, unless Python has yet to close a file: its text or compressing wrapper may hold data."""
-    if all(file.closed for file in writers):
+    unclosed = [file for file in writers if not file.closed]
+    if not unclosed:
         _native.end_sessions()
+
+    # A worker of multiprocessing closes nothing, but what it has flushed must survive.
+    for file in unclosed:
+        if not file.is_pending:
+            file.raw.sync()
 
 
 def after_fork_in_child() -> None:

@@ -126,8 +126,9 @@ class RawFile(io.RawIOBase):
         """An error is reported once. So an unseen file that may lack data is dropped, and its commit fails."""
         try:
             yield
-        except BaseException:
-            if self.access.is_unseen:
+        except BaseException as error:
+            # An interrupted append may have succeeded, and the buffer above would repeat it.
+            if self.access.is_unseen or (self.access.appends and not isinstance(error, OSError)):
                 self.handle.close(syncs=False)
                 io.RawIOBase.close(self)
             raise

@@ -243,6 +243,18 @@ def use_a_pool(top, method):
         assert list(threads.map(fs.cat_file, files)) == list(files.values())
 
 
+def flush_in_worker(top):
+    def log():
+        left_open.append(fsspec.filesystem("dfs").open(f"{top}/log", "wb"))
+        left_open[-1].write(b"flushed")
+        left_open[-1].flush()
+
+    worker = multiprocessing.get_context("fork").Process(target=log)
+    worker.start()
+    worker.join(HUNG)
+    assert worker.exitcode == 0
+
+
 if __name__ == "__main__":
     # From 3.12 on, Python warns of each fork in a process with threads.
     warnings.filterwarnings("ignore", ".*fork", DeprecationWarning)

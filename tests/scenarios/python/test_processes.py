@@ -132,3 +132,25 @@ def test_an_ordinary_user_needs_no_credential_beside_a_mount(fs, top, mnt, child
 
     child("act_as_ordinary_user", top, python=SYSTEM_PYTHON, env={"HOME": str(mnt / "home")}, cwd="/", **UNPRIVILEGED).succeeds()
     assert [(mnt / "home" / name).stat().st_uid for name in ("mine", "forked")] == [UNPRIVILEGED["user"]] * 2
+
+
+def test_what_a_worker_has_flushed_survives_its_exit(fs, top, child):
+    child("flush_in_worker", top).succeeds()
+    assert fs.cat_file(f"{top}/log") == b"flushed"
+
+
+def test_an_interrupted_append_is_not_repeated(fs, top):
+    class InterruptedAfterWrite:
+        def __init__(self, handle):
+            self.handle = handle
+            self.close = handle.close
+
+        def write(self, offset, data):
+            self.handle.write(offset, data)
+            raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt), fs.open(f"{top}/log", "ab") as log:
+        log.raw.handle = InterruptedAfterWrite(log.raw.handle)
+        log.write(b"once")
+        log.flush()
+    assert fs.cat_file(f"{top}/log") == b"once"
