@@ -4,6 +4,9 @@ root   root, in a directory of its own, on a soft mount
 home   an ordinary user, in a home that root has made on another machine
 team   that user, in a setgid directory with a default ACL that root has made on another machine
 other  that user, in the home, on another machine than the one that wrote its files
+
+The tree has 1,000 files of a few KiB, and `write_files` and `save_by_rename` make 500. Each row ends with an fsync of the mount's
+root, and its result is checked.
 """
 
 from pathlib import Path

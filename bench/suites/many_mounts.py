@@ -2,6 +2,7 @@
 
 One process on each mount creates empty files, checks them and removes them. Each phase ends with an fsync of the mount's root.
 All programs share the machine's cores, so the last rows divide the operations by the leader's CPU time instead.
+That is what one core of a leader serves.
 """
 
 import os

@@ -1,6 +1,16 @@
 """Streams, random I/O, metadata calls, SQLite and a source tree on one mount, and then the rows of `two_mounts`.
 
-Rows that end in _cpu are the processor time of the whole machine for each GiB of the row before.
+In a row's name:
+
+seq_        a file of 1 GiB, or 128 MiB with --quick, in blocks of 1 MiB; the write ends with fsync
+_cpu        the processor time of the whole machine for each GiB of the row before
+cold, warm  with empty caches in the client and the kernel; a second pass
+_q1, _t8    one reader; eight reader threads
+direct_     O_DIRECT through AIO, at queue depth 1 or 16
+_p1, _p4    one process; four processes with a directory each
+
+dfs acknowledges most metadata calls before they are durable, and the _p rows measure that acknowledgement. They are short, and vary
+by 20 % or more over three rounds.
 """
 
 import itertools

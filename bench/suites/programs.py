@@ -1,4 +1,14 @@
-"""Larger programs through a mount, Samba and S3, as root and as a user. The conditions are those of `everyday`."""
+"""Larger programs through a mount, Samba and S3, as root and as a user. The conditions are those of `everyday`.
+
+pip_install   installs local wheels, with a module for each file, into a new virtual environment
+make          copies a C project with a source and a header for every ten files, and builds it with two jobs
+git_clone     clones a local repository
+git_checkout  checks out a branch that changes a third of the files and moves a tenth
+smb_*         smbclient uploads, lists, downloads and removes the tree
+s3_*          rclone does the same through the gateway, with an identity that acts as root or as the user
+
+A `small` tree has 100 files, and a `large` one 3,000. A ratio above 1 means that the user waits longer than root.
+"""
 
 import itertools
 from dataclasses import dataclass

@@ -7,7 +7,11 @@ repair    the storage machines have slow links, and one of them is lost; only fo
 
 --slow-disks gives each storage machine four slow disks instead; only for dfs.
 
-A figure is the share of what the links allow. Every byte that is read is checked.
+One client writes 768 MiB as one file, and as eight. Others read them, also with eight threads from one mapping. In `clients`, each
+writes its own file, a region of a shared file, or every fourth record of it, and another reads that back. `repair` stores 12 GiB:
+with few chunks, some links have no source or no target, and the row would measure their placement.
+
+A figure is the share of what the links allow, of which framing leaves 0.95. Every byte that is read is checked.
 """
 
 import mmap

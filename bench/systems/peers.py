@@ -25,7 +25,7 @@ def wait_for_copies(mount: Mount, count: Callable[[], int]) -> None:
 
 
 class MooseFs(System):
-    """One master, and a chunk server on each storage machine."""
+    """One master, and a chunk server on each storage machine. Unlike dfs, it neither encrypts nor syncs its disks."""
 
     packages = {"mfsmaster": "moosefs-master", "mfschunkserver": "moosefs-chunkserver", "mfsmount": "moosefs-client"}
 
