@@ -17,8 +17,7 @@ macro_rules! pages {
 
 const PAGES: &[(&str, &str)] = pages! {
     "addresses" "audit" "backup" "classes" "disaster-recovery" "disks" "drills" "erasure" "jobs" "maintain"
-    "mirror" "monitor" "quotas" "recover" "secure" "size" "space" "tier" "trash" "troubleshooting" "undo"
-    "upgrade"
+    "mirror" "monitor" "quotas" "recover" "secure" "size" "tier" "troubleshooting" "undo" "upgrade"
 };
 
 /// An element of a section, or a run of its text.
