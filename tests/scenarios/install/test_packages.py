@@ -87,7 +87,7 @@ def test_a_cluster_under_systemd_survives_an_upgrade_and_a_purge(run):
     run(re.search("Start it: (.*)", run("dfs cluster join TOKEN", fill={"TOKEN": token}))[1])
     wait_ready(run, 1)
     run("dfs status; dfs doctor")
-    run(re.search(r"```sh\n(.*?)```", (ROOT / "docs/operations/gateway.md").read_text(), re.DOTALL)[1])
+    run(re.search(r"```sh\n(.*?)```", (ROOT / "docs/operations/s3.md").read_text(), re.DOTALL)[1])
     ready = r"exec 3<>/dev/tcp/127.0.0.1/9730; printf 'GET /readyz HTTP/1.0\r\n\r\n' >&3; grep '200 OK' <&3"
     wait_for("the gateway is ready", lambda: run(ready, check=False))
 
