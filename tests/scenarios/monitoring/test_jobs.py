@@ -23,7 +23,7 @@ def put_file(cluster, path):
 
 def test_the_manual_lists_every_job_and_its_figures(sandbox):
     cluster = LocalCluster(sandbox).up()
-    manual = (ROOT / "docs/operations/jobs.md").read_text()
+    manual = (ROOT / "docs/operations/monitor.md").read_text()
     rows = re.findall(r"^\| `([a-z-]+)` \|.*\|(.*)\|$", manual, re.MULTILINE)
     assert rows
 
