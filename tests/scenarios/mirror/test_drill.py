@@ -31,8 +31,9 @@ def test_the_commands_of_the_drill(shared_sites, tmp_path):
             with site.network.entered():
                 run("bash", "-eo", "pipefail", "-c", line, cwd=tmp_path, env=environment)
 
-    page = (ROOT / "docs/operations/disaster-recovery.md").read_text()
-    set_up, fail_over, mirror_back, fail_back = re.findall(r"(?s)```sh\n(.*?)```", page)
+    page = (ROOT / "docs/operations/backup.md").read_text()
+    drill = page.partition("\n### Rehearse the loss of a site\n")[2].partition("\n#")[0]
+    set_up, fail_over, mirror_back, fail_back = re.findall(r"(?s)```sh\n(.*?)```", drill)
     follow(set_up)
     shared_sites.link.cut()
     (original / "written-at-a").touch()

@@ -16,8 +16,8 @@ macro_rules! pages {
 }
 
 const PAGES: &[(&str, &str)] = pages! {
-    "backup" "disaster-recovery" "drills" "maintain" "mirror" "monitor" "quotas" "recover" "secure" "size"
-    "storage" "troubleshooting" "undo" "upgrade"
+    "backup" "maintain" "monitor" "quotas" "recover" "secure" "size" "storage" "troubleshooting" "undo"
+    "upgrade"
 };
 
 /// An element of a section, or a run of its text.
