@@ -5,7 +5,8 @@
 //!      ◀────────────────────────── a certificate for some minutes ◀──────────
 //! ```
 //!
-//! The private key never leaves the user's process. docs/design/security.md says what the certificate allows.
+//! The private key never leaves the user's process. `master/src/access/personal/` says what the certificate
+//! allows.
 
 use crate::mount_ioctl::AccessReply;
 use crate::{Client, ClientConfig};

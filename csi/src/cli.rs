@@ -1,4 +1,8 @@
 //! The command line, and the start and end of each role.
+//!
+//! Without the chart, `dfs-csi --endpoint` serves all calls in one process, as root with an admin credential.
+//! Its mounts then outlast the process, but not its container. A gRPC client must send a host name as its
+//! authority, as those of Kubernetes do.
 
 use crate::chart::{roll, set_up};
 use crate::controller::{CREDENTIALS, Controller};

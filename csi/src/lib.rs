@@ -1,4 +1,4 @@
-//! The CSI driver (`docs/design/kubernetes.md`). This crate is a program, and promises no API.
+//! The CSI driver (`docs/design/security.md`). This crate is a program, and promises no API.
 //!
 //! ```text
 //! sidecars ── service ── controller/   volumes, snapshots and identities, through the client's facade

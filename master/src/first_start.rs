@@ -4,6 +4,9 @@
 //! *start record* on another disk, beside the cluster key. It gives itself the founding marker only together
 //! with that record. A master that cannot keep a record never does. Nothing shows that a container's own layer
 //! is short-lived, so the image sets `bootstrap = false`.
+//!
+//! The permission is a file on the data disk, because settings and keys outlive that disk, and the systemd
+//! unit makes the settings read-only.
 
 use crate::storage::{founding_marker, identity};
 use crate::{Config, StartError};

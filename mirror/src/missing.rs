@@ -3,6 +3,9 @@
 //!
 //! It also has the directories that are too deep for the target. Their paths end with a slash, and their level
 //! takes the place of the offset.
+//!
+//! The list is UTF-8: backslashes, control characters and other bytes are escaped, as in `\\`, `\t`, `\u{1b}`
+//! and `\xff`. During a pass, only the first `MirrorProgress.list_bytes` bytes are valid.
 
 use crate::error::{Error, Result, shown};
 use crate::plan::{depth, names};

@@ -8,6 +8,14 @@
 //! ```
 //!
 //! What is in force at a target is the site's *own*. The mirror never changes that.
+//!
+//! A promotion applies the pass's other settings, and records which it has left unapplied. A mirror back
+//! lifts the former source's settings, except for that site's own and those that the other site has left
+//! unapplied.
+//!
+//! A mirror with a confined credential at the target gets no more than that identity could set, even if an
+//! admin promotes it. A list that exceeds 1 MiB when compressed, or 64 KiB for such a credential, is left out
+//! with a warning.
 
 use crate::claim::Claim;
 use crate::error::{Error, Result};

@@ -2,6 +2,8 @@
 //!
 //! A *kept* snapshot has the directory as it was then. The rollback that follows ends in a *common* snapshot, and
 //! the changes from that to the kept one are the stranded writes.
+//!
+//! Both stay until a person deletes the first, so the list depends on neither the row nor the retention.
 
 use crate::error::{Refusal, Result};
 use crate::plan::names::{Name, Role, closest_snapshot};

@@ -1,5 +1,8 @@
 //! Verification: compares the last pass with the source's snapshot that it was copied from. It lists that
 //! snapshot whole, so it does not depend on the history rows that the passes used.
+//!
+//! Data is compared by SHA-256. A record that ends in its own CRC-32C, as PostgreSQL's control file does, has
+//! the same CRC-32C whatever it contains.
 
 use crate::error::{Error, Refusal, Result};
 use crate::fetch::{self, ReadError};

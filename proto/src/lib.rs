@@ -1,4 +1,8 @@
 //! Shared definitions of dfs: protocols, identifiers, units, errors, limits, checksums and tokens. No I/O.
+//!
+//! The `.proto` files keep older names: a node is a chunk daemon, an order a command to it, a wish a
+//! replication factor, a review a pending change of one, a question a query, a proof a request signature, a
+//! note a lease hint, and a mend a repair by fsck. `ClusterRow.format` is the feature level.
 
 pub mod access;
 pub mod address;

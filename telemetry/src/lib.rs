@@ -2,6 +2,9 @@
 //!
 //! All state here belongs to the process, and nothing reads it back into a decision. Until [`start`] is
 //! called, as in the simulator and in programs that use the client library, operations are not measured.
+//!
+//! Each request is timed once, for histograms, the slow operation log and traces. With
+//! `tracing-opentelemetry`, every request would pass through the subscriber's registry, sampled or not.
 
 mod endpoint;
 pub mod log_service;

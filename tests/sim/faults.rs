@@ -1,4 +1,7 @@
 //! What goes wrong, when, and proof that it did: a fault that never fired fails the run.
+//!
+//! Not simulated: FUSE and the kernel, clocks that run at different rates, and duplicated messages. TCP does
+//! not duplicate them, and retries are covered.
 
 use rand::{Rng, RngExt, SeedableRng, rngs::SmallRng, seq::SliceRandom};
 use std::collections::BTreeMap;

@@ -2,6 +2,8 @@
 //!
 //! The settings may still list a removed directory, and a failed disk can record nothing of itself. A disk that
 //! was away has an older version of the file, so the highest version counts.
+//!
+//! A directory that is at another path than its file's `own` keeps what that file says of it.
 
 use super::identity::node_in;
 use crate::store::dirs::DataDir;

@@ -16,7 +16,7 @@ use std::io::IoSlice;
 
 /// Zeroes that a small append writes after its record. An fdatasync of bytes that lengthen a file or get
 /// their first blocks waits for the file system's journal; of bytes written over blocks that are there it
-/// does not (docs/PERFORMANCE.md).
+/// does not. That was measured on ext4, where `fallocate` saves less than written zeroes.
 static AHEAD: [u8; 256 << 10] = [0; 256 << 10];
 /// Appends up to this many bytes get zeroes ahead of the next ones. Longer ones come in streams, where an
 /// fdatasync serves many and the zeroes would only be written twice.

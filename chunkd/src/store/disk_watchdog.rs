@@ -3,6 +3,12 @@
 //! A slow disk is tolerated. A hung disk must delay only the requests that need it, and those can use other
 //! replicas. So only a few threads may block on one disk, and requests that wait for them fail when the disk
 //! makes no progress.
+//!
+//! When a hung disk responds again, the leader checks each of its chunks with a seal command, and those that
+//! are complete and durable count again.
+//!
+//! A start does not wait for a hung disk if another has been scanned. The daemon then delays its first report
+//! for up to a minute, and neither refuses nor recreates a chunk that may be on that disk.
 
 use parking_lot::Mutex;
 use std::ops::Range;

@@ -13,6 +13,11 @@
 //!
 //! The queue cannot deadlock. A commit is placed after the earlier operations on its file and before the
 //! first operation that waits for its data, so nothing that an operation waits for depends on a later entry.
+//!
+//! Operations wait for data only if the file has no committed data, and while the daemons have space to
+//! spare. Otherwise a removal could queue behind data that needs its space. A synchronous mutation is sent
+//! only after all earlier operations are answered, so a crash never leaves a truncate without the rename
+//! before it.
 
 use std::collections::VecDeque;
 

@@ -6,6 +6,9 @@
 //!       OWNER-ID/                one journal; locked while its mount lives, and during its replay
 //!           1, 2, …              its segments
 //! ```
+//!
+//! An empty journal tells a recovering mount that it has lost nothing. Any mount removes one that is unlocked
+//! and a day old.
 
 use super::error::JournalError;
 use super::record::Owner;

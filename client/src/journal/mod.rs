@@ -11,7 +11,7 @@
 //! was sent and what is done. They are buffered, and written before the masters get the next frame: so no
 //! other client can act on anything that the journal does not know of.
 //!
-//! `vfs/recovery/` feeds and replays the journal. `docs/design/journal.md` has the argument.
+//! `vfs/recovery/` feeds and replays the journal. `docs/design/data.md` has the limits.
 
 pub(crate) mod backlog;
 pub(crate) mod directory;

@@ -1,5 +1,8 @@
 //! Time slices: a client that had to wait for a lease keeps it for a moment while it uses it, in spite of a
 //! recall. Many operations then share one hand-over, with its flush and its round trips. No I/O.
+//!
+//! One mechanism serves appends, locked updates and directories. Appends that the master orders would need a
+//! round trip each. The price is that a call can wait one slice for each competing client.
 
 use std::time::Duration;
 

@@ -1,5 +1,8 @@
 //! The write window: how much this client may acknowledge under its write leases without exceeding a quota
-//! (`docs/design/credit.md`).
+//! (`docs/design/history.md`).
+//!
+//! A session has only one window. With a budget for each quota, the client would have to know the quotas
+//! above every inode, across renames by other clients.
 
 use dfs_proto::v1::{WindowOwner, WriteWindow};
 use parking_lot::Mutex;

@@ -1,5 +1,8 @@
 //! Access times: relatime semantics (mount(8)), sent lazily in batches. An update recalls no lease and
 //! advances no version. The reads that a storage policy counts are sent in the same way, also with `noatime`.
+//!
+//! Clients report those reads because daemons see neither cached nor short-circuit reads, and a chunk holds
+//! many files. `Attr.read_s` is apart from the atime, which programs set and mounts turn off.
 
 use super::{Client, ClientState, OpenFile, own_cred};
 use dfs_proto::InodeNo;

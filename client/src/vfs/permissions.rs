@@ -1,5 +1,8 @@
 //! What the client knows of a caller's permissions: the credentials that the leader uses, the ACLs, and for a
 //! user identity the path from its root.
+//!
+//! A user identity needs search permission on that whole path. The client checks it under its leases on those
+//! directories, and returns one only after its pending operations, or after a short wait.
 
 use super::{Client, ClientState, own_cred};
 use crate::cache::Ticket;

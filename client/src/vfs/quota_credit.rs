@@ -1,5 +1,5 @@
 //! Quota credit: a change is acknowledged early only if the leader has reserved its space, through the
-//! session's write window or through credit for the file (`docs/design/credit.md`).
+//! session's write window or through credit for the file (`docs/design/history.md`).
 
 use super::open_files::FileState;
 use super::ops::attr::is_dense;

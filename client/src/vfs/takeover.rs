@@ -1,5 +1,5 @@
 //! Client takeover: moves a client's session, open files, locks, leases and unreported errors to another
-//! process on the same machine. Caches and buffered data do not move. `docs/design/takeover.md` describes the
+//! process on the same machine. Caches and buffered data do not move. `docs/design/mount.md` describes the
 //! whole procedure.
 
 use super::{Client, OpenFile, OpenFlags, own_cred, secured};

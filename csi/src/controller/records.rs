@@ -1,4 +1,6 @@
 //! What the driver stores in its directory (`docs/formats/kubernetes.md`).
+//!
+//! The trash is off for `credentials` and `deleting`, because a restored mark would delete its volume.
 
 use crate::error::{Result, refuse};
 use crate::id::Id;

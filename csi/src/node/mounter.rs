@@ -2,6 +2,14 @@
 //! takes it over from another mounter's process, or recovers it after a crash.
 //!
 //! During an upgrade a node has two mounters. The one that started last is active, until it stops.
+//!
+//! A mounter that is stopped without a successor flushes its mounts and kills their processes, so that the
+//! next one recovers them. Mounters have the host's pid namespace, in which the kernel names the callers.
+//!
+//! The mounter runs in a DaemonSet of its own, because a FUSE mount ends with its container. A pod for each
+//! mount would need every node to create privileged pods. Nodes read each volume's credential from the
+//! cluster: in a volume's attributes, all who may read PersistentVolumes would have it. So a node can reach
+//! every dynamic volume.
 
 use super::mounts;
 use super::staged::{Order, Staged, if_exists, make_private_dir};

@@ -1,5 +1,8 @@
 //! `csi.readOnly` of a PersistentVolume. Kubernetes passes it only to drivers that attach their volumes, so
 //! the plugin reads it from the API.
+//!
+//! The pod's service account must be allowed to `get` PersistentVolumes. Outside a pod, the plugin does not
+//! see `csi.readOnly`.
 
 use crate::chart::api::{Api, HOST_VARIABLE};
 use crate::error::{Result, refuse};

@@ -1,5 +1,10 @@
 //! The volumes that are staged on this node: a directory for each, which the plugin and the mounters share
 //! (`docs/formats/kubernetes.md`).
+//!
+//! A volume's directory is named by the hash of the staging path. It has the `Order` as `mount-1.json`, the
+//! mount's `credential`, `pid` and last `failure`, and the empty marks `credential.is-copy` and `refused`. A
+//! mounter has an flock on it until the volume is mounted, and the active one on `active-mounter` beside it.
+//! Programs of different releases share these files.
 
 use dfs_client::{ClientConfig, Cred, FileSystem, FsResult};
 use dfs_transport::tls::renewal::copy_marker;

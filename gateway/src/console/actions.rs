@@ -1,5 +1,7 @@
 //! The long actions that an identity is running at this gateway. The page shows their progress, and none runs
 //! twice at a time.
+//!
+//! Only this gateway knows them, so behind a load balancer both need the browser to stay with one gateway.
 
 use super::messages::{Json, text};
 use super::user::User;

@@ -2,6 +2,12 @@
 //!
 //! The settings are an attribute of a hidden file in the bucket. Any writer of the bucket could change an
 //! attribute of the directory itself, and every upload would make a cached copy of it outdated.
+//!
+//! That file counts only if it belongs to the bucket's owner or to root. Its attribute is a JSON object: each
+//! key is an S3 subresource such as `lifecycle`, with that XML document as its value. `born` is the file's
+//! birth time as `SECONDS.NANOSECONDS`; if it differs, `lifecycle` and `object-lock` are ignored.
+//! `transitionMinimumSize` is the value of `x-amz-transition-default-minimum-object-size`. `retainedSince` is
+//! when the default retention began, in milliseconds; without it, the birth time counts.
 
 use super::errors::{Result, refuse};
 use super::slot::Attempts;

@@ -1,5 +1,8 @@
 //! Conditional requests (RFC 9110, section 13). A client names the ETag or the time that it knows, and wants
 //! the request served only if the object is still the same, or only if it has changed.
+//!
+//! A condition is atomic against all gateways and mounts, but for a key that ends with a slash only within
+//! one gateway.
 
 use super::errors::{Result, refuse};
 use super::object::Object;

@@ -1,4 +1,4 @@
-//! Marks the copies of an object's data, so that a quota counts it once (`docs/design/quotas.md`).
+//! Marks the copies of an object's data, so that a quota counts it once (`docs/design/history.md`).
 
 use crate::tenants::Tenants;
 use dfs_client::v1::MarkCopy;

@@ -3,6 +3,11 @@
 //!
 //! A mount changes a file without knowing of its record. Whatever describes the data is therefore stored with
 //! the file's size and modification time, and is ignored once they differ. Headers and tags stay.
+//!
+//! Every key is optional. `place` is the first 16 digits of the MD5 of `/BUCKET/KEY`; `version` holds only
+//! there, or if the archive has that version. A key of `version_ids` (level 8) is the version's id, or
+//! `0-BIRTH-SIZE-MTIME` for content without one. After a backdated edit the masters rename the key `content`
+//! to `expired`.
 
 use super::acl::Permissions;
 use super::errors::{Result, refuse};

@@ -1,5 +1,12 @@
 //! Checkpointing: writes a checkpoint when one is due or a follower needs one, while entries continue to be
 //! applied. None is ever due on a master that trusts its state store.
+//!
+//! No request waits for a checkpoint. A slow one only delays the purge of the log, and lengthens the replay
+//! after a power loss. So under load it pauses between its pieces, unless its export holds many old values or
+//! the disk has no space for another checkpoint.
+//!
+//! With a trusted store, an occasional checkpoint would be no second copy: it is of use only with all the log
+//! after it.
 
 use super::log::LogStore;
 use super::replica::{ReplicaState, StateExport};

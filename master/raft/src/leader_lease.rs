@@ -1,13 +1,16 @@
-//! The leader lease: after a majority has confirmed the leader, reads need no further round for a moment (ADR
-//! 16).
+//! The leader lease: after a majority has confirmed the leader, reads need no further round for a moment.
 //!
 //! A follower that has answered a heartbeat or an append neither votes nor campaigns for its election
 //! timeout, also across a restart. So no other leader can exist until then, unless this master helps: by its
 //! own vote, or by a leadership transfer. Both revoke the lease first.
 //!
-//! Some hypervisors stop the boot clock of a paused machine. A deposed leader then uses the rest of its
-//! lease when it resumes. So a response that extends a session must not rely on a lease that is older than
-//! its request: see [`outlast`].
+//! Some hypervisors stop the boot clock of a paused machine. A deposed leader then uses the rest of its lease
+//! when it resumes, which is why the lease is short. A response that extends a session must not rely on a
+//! lease that is older than its request: see [`outlast`].
+//!
+//! Such a leader can answer a query with old state, and grant a lease or a lock. The grants do no harm: the
+//! new leader allows no conflict until that session has reclaimed or expired, and a lock that is lost by then
+//! is fenced.
 
 use dfs_env::defect::{self, Defect};
 use parking_lot::{Mutex, MutexGuard};

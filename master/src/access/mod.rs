@@ -2,6 +2,10 @@
 //!
 //! A certificate proves who a peer is. The identity's row decides whether it is still valid, and what it may
 //! do.
+//!
+//! That rule is not in the certificate, because revocation would still need a replicated list. Masters sign
+//! their own certificates, since one that was down for longer than their lifetime could reach no leader to
+//! renew.
 
 pub(crate) mod authority;
 mod delegation;

@@ -2,6 +2,9 @@
 //!
 //! A mount credential is an identity that another one has created for itself. It has no more rights than its
 //! parent's secret key, and ends with that key.
+//!
+//! A mount credential is no second certificate of the parent, because chunk daemons bar identities, so that
+//! could not be revoked alone.
 
 use super::identity_rules::IDENTITIES_MAX;
 use dfs_proto::access::{NAME_MAX, check_name};

@@ -6,6 +6,10 @@
 //!        │                                └── one fails ──▶ Release (Raft) ──▶ Delete orders
 //!        └── leadership is lost: the next leader releases the number before it reads any chunk report
 //! ```
+//!
+//! The new chunk has at least as many replicas as its sources have good ones, and never fewer than the write
+//! quorum of the cluster or of any file in them. An absent daemon may return with a replica of a source, and
+//! a rewrite during an outage must not trade that for a smaller set.
 
 use super::manager::ChunkManager;
 use super::nodes::{OrderError, PendingReplicas, hex};

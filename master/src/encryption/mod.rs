@@ -1,4 +1,4 @@
-//! Key management for encryption at rest (docs/design/encryption.md).
+//! Key management for encryption at rest (`docs/design/security.md`).
 //!
 //! ```text
 //!   file or command ──▶ wrapping key ──▶ data keys, wrapped in the keyring row ──▶ file data

@@ -1,5 +1,8 @@
 //! The leader's part in key management: it builds each new keyring, and first makes sure that every master
 //! can unwrap it.
+//!
+//! A master that lacks the wrapping key does not start. If it is elected without it, it exits so that another
+//! can lead.
 
 use super::context::MasterContext;
 use super::job::{PeriodicJob, Progress};

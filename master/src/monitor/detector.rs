@@ -1,5 +1,7 @@
 //! Intrusion detection: the rules that turn audit records into alerts. No I/O. `docs/operations/audit.md`
 //! states them for operators.
+//!
+//! Appends do not count as a mass change. Nor does a file that `dfs snapshot restore` replaces.
 
 use crate::leader::audit_settings::AuditSettings;
 use crate::leader::refusals::{REVOKED, REVOKED_CLIENT, UNAUTHENTICATED};

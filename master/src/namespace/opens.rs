@@ -17,6 +17,10 @@
 //! count or the Open sees the reap. A Create that opens learns its inode only from its result. It takes a
 //! [`Ticket`] before it is proposed, and an orphan queued meanwhile waits until every Create that could refer
 //! to it has ended.
+//!
+//! The open also grants access to the data, because the kernel writes back shared pages without credentials.
+//! After a failover the client reclaims each open with the credentials that made it. The leader accepts it if
+//! that user could make it again, or owns the file.
 
 use dfs_proto::{InodeNo, SessionId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -1,5 +1,8 @@
 //! Where a session may hold write leases: only where no quota, mirror or depth limit can refuse what it
 //! acknowledges under them.
+//!
+//! A client nests a bounded number of asynchronous `mkdir` calls below a granted lease. So directories get
+//! write leases only down to that far above the depth limit, and ENAMETOOLONG comes from the call itself.
 
 use super::confinement::mirrors;
 use super::link::SessionLink;

@@ -1,10 +1,15 @@
-//! What gives way next when space is short, as a pure decision. ADR 21 has the reasons.
+//! What gives way next when space is short, as a pure decision.
 //!
 //! ```text
 //!  older backups ──▶ unheld trash ──▶ the newest hold, once replaced ──▶ held trash ──▶ dormant orphans
 //!                                        │                     ▲            │
 //!              writes have waited too long: release a hold     └────────────┘
 //! ```
+//!
+//! Trash that the newest backup holds frees nothing by itself, so purging it early would cost users their
+//! undo and gain no space. Replacing that backup before any purge would keep more trash. But writes would
+//! then depend on an export, and a slow one would cost the only restorable backup. A write outranks an
+//! export.
 
 use crate::chunks::space::USEFUL_BYTES_MIN;
 use dfs_proto::limits::OPERATION_MS;

@@ -1,4 +1,7 @@
 //! Takes the plan's steps for the trash, and finds out for which writes the trash frees nothing.
+//!
+//! Protected trash never gives way if the alert's author has an allowance: the author could fill the cluster,
+//! and wait for somebody else to write.
 
 use super::plan::{self, Demand, Space, Step};
 use super::read_space;

@@ -1,4 +1,14 @@
-//! What the stored bytes are used for, and which trash frees space. `docs/design/space.md` has the design.
+//! What the stored bytes are used for, and which trash frees space.
+//!
+//! The chunk scanner divides each chunk into referenced and unused bytes. The survey then reads the slices of
+//! the history alone. A byte belongs to a live file if one uses it, otherwise to snapshots and versions, and
+//! otherwise to the trash. Live data is the remainder, so no count reads the whole namespace.
+//!
+//! Neither count is replicated. Between two surveys, statfs assumes that new trash frees nothing, and that
+//! all purged trash was of the kind that does.
+//!
+//! Exact counters in place of the survey would make a snapshot, or the removal of a clone, visit every
+//! extent.
 
 mod gains;
 pub mod report;

@@ -1,6 +1,9 @@
-//! The cluster time, which a master uses in place of its machine's wall clock (`docs/design/time.md`, I20).
+//! The cluster time, which a master uses in place of its machine's wall clock (`docs/design/raft.md`, I20).
 //!
 //! This folder has the clock, and the state machine its arithmetic. `timekeeper/` sets it.
+//!
+//! The log records the time's steps, and rows keep one timestamp: a second stamp for elapsed time would need
+//! a migration, and log entries on an idle cluster. In doubt, things expire late.
 
 mod clock;
 pub mod vote;

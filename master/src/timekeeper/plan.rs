@@ -1,4 +1,14 @@
 //! When the cluster time steps, and when downtime begins to count, as pure decisions.
+//!
+//! A step forward is logged as a *skip*, which adds nothing to the age of what was stamped before it. That
+//! protects against a clock that jumps ahead, and against the correction of one that was behind.
+//!
+//! A step at an election may be real downtime, so its skip is removed once a majority of at least two
+//! machines has kept the new time. It stays in a tie, and on a single machine, where only running time
+//! counts.
+//!
+//! A lock can last longer by the error of a clock that no other machine contradicted: if it was set while
+//! that clock was ahead, or if the clock was behind for a while.
 
 use crate::time::vote::{Server, Support, Verdict, count_machines};
 use crate::time::{SNAP_MS, TOLERANCE_MS};

@@ -81,6 +81,11 @@
 //! 61   removed directory, account              KeptSettings, from level 8: only as history rows
 //! 62   generation, directory, account          GuestRow, from level 8
 //! ```
+//!
+//! In table 50, from level 8, account `3 << 32` has the default quota for each user. In table 62, a row for
+//! that account says that the guests are not counted yet. The id in table 53/2 is the start of the list's
+//! SHA-256, and the compression is zstd. The slices of history rows belong to holders, which are inodes from
+//! 2^60 on.
 
 use dfs_proto::{ByteOffset, ChunkId, FeatureLevel, InodeNo, NodeId, SessionId};
 

@@ -1,7 +1,10 @@
-//! The leader's estimate of the work of applying a command (`docs/design/fairness.md`).
+//! The leader's estimate of the work of applying a command (`docs/design/sessions.md`).
 //!
 //! The unit is one visit of a directory that the log entry has already read. The estimate decides only
 //! where entries end and whose turn it is, so it may change without a feature level.
+//!
+//! A meter in the state machine would be a frozen format, and the next entry in flight would overtake the
+//! commands that it defers.
 
 use super::keys::{self, NO_PARENT};
 use super::kv::{Kv, Tx};

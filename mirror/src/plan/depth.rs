@@ -3,6 +3,9 @@
 //! Both clusters have the same limit, but the target may lie deeper than the source. The target's tree then is
 //! the source's without the directories from a certain *level* down. A change that moves something across that
 //! level, or changes a file with names on both sides, cannot be applied to the base.
+//!
+//! Such a change abandons the pass for a full comparison. Only a pass without a base learns the level,
+//! because a directory that waits in staging is not at the level of its path.
 
 use dfs_proto::v1::snapshot_change::Action;
 use dfs_proto::v1::{Kind, SnapshotChange};

@@ -1,4 +1,8 @@
 //! The names of a mirror's snapshots, `mirror-ID-NUMBER[-ROLE]`, and of its own files in the target.
+//!
+//! `.dfs-mirror-NONCE/` holds the inodes that wait for a name, under their decimal numbers in the change
+//! list. `.dfs-mirror-NONCE.missing` lists what a pass could not copy. `NONCE` is a random number of the pass
+//! or rollback, in 16 hex digits.
 
 use crate::site::Survey;
 use dfs_proto::mirror::SNAPSHOT_PREFIX;

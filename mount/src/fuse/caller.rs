@@ -6,6 +6,12 @@
 //! With the `idmap` option the kernel sends no caller ids at all, on any mount (`fuse_get_req` in
 //! fs/fuse/dev.c), and never the mapping. The ids then come from `/proc` as well. They mean nothing on an
 //! idmapped mount, so the kernel's check is the only one for a caller that may be using such a mount.
+//!
+//! The mount never decides whether a capability applies to an inode. Another client could change the owner
+//! before the masters apply the request.
+//!
+//! An idmapped mount must be attached: through a detached one, the leader checks the caller's unmapped ids.
+//! With `idmap`, overlayfs acts with the rights of the calling process, not with those of its mounter.
 
 use super::overlay::{self, Access, Admitted};
 use super::state::MountState;

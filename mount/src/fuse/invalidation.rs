@@ -6,6 +6,9 @@
 //! * Attributes: invalidated at once. If the inode's first reply is still in flight, the kernel does not know
 //!   the inode yet; the notification is repeated until the kernel knows or has forgotten it.
 //! * Pages: [invalidated](super::file_cache::pages), and written back if a mapping has changed them.
+//!
+//! Pages also go for a link or a `chmod` elsewhere: without a lease, the mount would not hear of the next
+//! write. The block cache keeps their data, so filling them again needs no chunk daemon.
 
 use super::state::MountState;
 use crate::kernel_cache::notify::{NotifyOutcome, log_failure};

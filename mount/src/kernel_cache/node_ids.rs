@@ -8,6 +8,9 @@
 //! | below 2^52 | the live inode of this number; in a mount of one snapshot, its state in that snapshot |
 //! | the next 2^51 | inodes of a cluster's first 2^19 snapshots, by a fixed offset |
 //! | the last 2^51 | all others: each group of 2^24 numbers gets a slot when the mount first shows one |
+//!
+//! A takeover passes the slots on. After a new mount, NFS handles of the last kind are stale until their path
+//! is looked up again.
 
 use crate::id_map::{IdHasher, IdMap};
 use dfs_proto::tree::InodeClass;

@@ -3,6 +3,19 @@
 //! FUSE numbers threads as this process's pid namespace does. If `/proc` belongs to an outer namespace, those
 //! numbers name unrelated threads there, and with `hidepid` it may omit them. A private instance has neither
 //! problem.
+//!
+//! Some files of a thread also need `CAP_SYS_PTRACE`:
+//!
+//! | file | use | without it |
+//! |---|---|---|
+//! | `ns/user` | the scope of capabilities | the id maps are compared |
+//! | `ns/mnt` | sharing a mount table between threads | each thread's `mountinfo` is read |
+//! | `stat` | the exit status, to end a killed program's closes | the pending signals in `status` |
+//! | `syscall` | the barrier | it waits for the names' time-outs |
+//! | `syscall` | saving round trips in a shared directory | the leader is asked |
+//! | `syscall` | recognizing a copy-up by overlayfs | the copy loses set-id bits and file capabilities |
+//! | `syscall` | recognizing the truncation after a failed direct write | `ftruncate` can return EINTR once |
+//! | `fdinfo` | choosing between mounts with different atime flags | the access time is updated |
 
 use super::field;
 use crate::detached_mount;

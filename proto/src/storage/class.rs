@@ -2,6 +2,11 @@
 //!
 //! A class is stored as a number that spells its name, so that no table has to list the classes. A class exists
 //! while a disk has it.
+//!
+//! For a policy, reads count also with `noatime`, but not those of a snapshot, nor those that the kernel's
+//! cache answers while a file stays open.
+//!
+//! A class's number is the name in base 39, with the digits `-`, `0` to `9`, `_` and `a` to `z` for 1 to 38.
 
 use crate::v1::{Attr, ClassPolicy};
 use std::fmt;

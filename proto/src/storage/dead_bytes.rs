@@ -1,4 +1,4 @@
-//! Dead bytes inside extents: what the rows say about them (docs/design/reclaiming.md).
+//! Dead bytes inside extents: what the rows say about them (`docs/design/chunks.md`).
 
 use crate::v1::{ChunkState, ExtentRow, Move, SliceRow};
 use std::ops::Range;

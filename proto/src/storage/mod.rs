@@ -1,4 +1,4 @@
-//! Storage forms: erasure coding, cloud tiers and classes (docs/design/forms.md).
+//! Storage forms: erasure coding, cloud tiers and classes (`docs/design/chunks.md`).
 
 pub mod backups;
 mod class;

@@ -2,6 +2,10 @@
 //!
 //! The state machine makes the directories, the chunks, and one file for each batch, which is then split.
 //! Each file has one slice of zeroes, in a real chunk on one daemon.
+//!
+//! Each directory has 250 files, with random times, one of 50 owners, and 128 bytes to 16 KiB. A restored
+//! store is fully compacted and its directories' inodes are adjacent, so it needs less space and fewer reads
+//! than one that has grown over years.
 
 mod chunks;
 mod machine;

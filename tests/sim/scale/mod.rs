@@ -1,8 +1,11 @@
-//! A large cluster: three real masters, models of the chunk daemons and clients, and preloaded chunks. See
-//! `docs/SCALE.md`.
+//! A large cluster: three real masters, models of the chunk daemons and clients, and preloaded chunks.
 //!
 //! `DFS_SIM_DAEMONS=N` runs N daemons, with 4 clients and 20,000 chunks for each. The assertions use counts
 //! and simulated time only.
+//!
+//! Work takes no simulated time and the network has no limit, so the times are lower bounds. The preloaded
+//! rows are computed on demand, so the state store and checkpoints are not counted. Nor are TLS and erasure
+//! coding.
 
 mod meter;
 mod peers;

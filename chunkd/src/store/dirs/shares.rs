@@ -4,6 +4,10 @@
 //! identity that has had more than another active one may therefore have only a *window* in flight, which follows
 //! what the disk does quickly. It stops only while the other keeps a slow disk busy, so the disk does not idle. A
 //! lone identity never waits.
+//!
+//! Every wait is bounded, so that no client takes a busy daemon for a failed one. The network is left to TCP:
+//! a mount has the same few connections however many threads use it. All identities share the streams between
+//! two daemons, so many waiting appends of one can still delay the others there.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

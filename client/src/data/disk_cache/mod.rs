@@ -1,5 +1,5 @@
 //! Disk cache: committed chunk bytes, as the daemons store them, in a local directory that outlives the
-//! process (docs/adr/0037-disk-cache.md).
+//! process.
 //!
 //! ```text
 //! get ─▶ index.rs ─▶ read_pool.rs ─▶ store.rs ──▶ directory.rs
@@ -9,6 +9,12 @@
 //! A *record* is the result of one fetch. Records are appended to *segments*, which are evicted whole. Only
 //! the cache's own threads touch the disk, and every wait for them is bounded. Each call takes the
 //! [`ChunkAccess`] that the masters gave for its range, so the cache grants nothing by itself.
+//!
+//! The key has the chunk's nonce, so an id that a rolled-back master issues again is another key. Two
+//! rollbacks can still repeat a key: to a copy from before level 7, and of a writing client's memory together
+//! with its servers. The store is our own, because reads ask for arbitrary ranges, and `foyer` finds only
+//! exact keys and loads whole entries. It bypasses `env/`, whose simulated disk has no owners or modes, so
+//! the simulator does not cover it.
 
 mod config;
 mod directory;

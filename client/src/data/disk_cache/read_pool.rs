@@ -1,5 +1,9 @@
 //! The threads that read the cache disk. They are not the client's, so a hung disk can neither use up its
 //! blocking threads nor hold up the end of its runtime.
+//!
+//! A thread that the kernel holds on a hung disk cannot end. An unmount or a takeover still completes, but
+//! the old process keeps the directory and its metrics port until the disk responds. If it crashes meanwhile,
+//! `-o recover` cannot save the mount.
 
 use super::error::CacheError;
 use parking_lot::Mutex;

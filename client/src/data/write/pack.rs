@@ -4,6 +4,8 @@
 //! A daemon's cost for a short record hardly depends on its length, so batched small files and scattered
 //! writes to one file share that cost. A replica holds a record entirely or not at all, and is truncated only
 //! between records. A commit therefore names the end of the pack, wherever its own data lies within it.
+//!
+//! The header of a pack does not name its files. Only the masters know them.
 
 use super::Action;
 use super::core::Core;

@@ -1,6 +1,10 @@
 //! Delegated opens: read-only opens that the master does not know of, because a lease keeps the inode alive.
 //! The client registers them when it returns the lease, and before a request that requires an open file or
 //! may take away the right to open it. No I/O.
+//!
+//! So the leader never frees an open inode, and a later `chmod` does not make it refuse the open. Only the
+//! close of a plain read-only open can cancel a delegated one. Otherwise the leader could be left with only a
+//! write-only open for the reader.
 
 use dfs_proto::operation::Effect;
 use dfs_proto::posix::acl;

@@ -14,6 +14,10 @@
 //! | `calls.rs`, `holders.rs` | stop the lock's holders from changing any other file |
 //! | `names.rs` | finds out whether a name that serves as a lock was lost |
 //! | `released.rs` | keeps the locks under which writes are still buffered |
+//!
+//! A fence covers all descriptors of the file, because they share one write buffer, and FUSE does not say
+//! under whose lock a write was made. Flushing at every unlock instead would make each locked update wait for
+//! the chunk daemons' disks.
 
 mod calls;
 mod fence;

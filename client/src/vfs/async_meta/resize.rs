@@ -4,6 +4,9 @@
 //! Growth commutes with buffered writes, which all lie below the new size. But a resize must not overlap a
 //! commit of the file, or the client could not predict the version. So it needs a moment without one, and
 //! later commits wait for its answer.
+//!
+//! A truncation waits for the leader while a new name is unanswered, because the program may just have copied
+//! the file.
 
 use crate::vfs::ClientState;
 use dfs_proto::limits::FILE_SIZE_MAX;

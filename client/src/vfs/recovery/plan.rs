@@ -6,6 +6,14 @@
 //! | written the same ranges, or shrunk the file | conflict | move to the end |
 //!
 //! Chunks are append-only, so a range that maps to the same chunk bytes as before was not written.
+//!
+//! If compaction has moved a range and another client has also changed the inode, the range counts as
+//! changed. Writes that follow an unanswered asynchronous resize conflict with any change of the inode,
+//! because the leader then refuses the resize.
+//!
+//! An append is committed once. The layout shows whether sealing has applied a prepared commit. If the file
+//! no longer uses that chunk, the bytes are compared, so another client's identical append at that offset can
+//! be mistaken for this one's. If they cannot be read, the data is appended again.
 
 use crate::data::AttrSet;
 use crate::data::write::outage::{Buffered, Pieces, Rewrite};

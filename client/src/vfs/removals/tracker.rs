@@ -6,6 +6,9 @@
 //! A process joins the removal of the listing at its first unlink. Another process may have made that
 //! listing: the shell for `rm dir/*`, or `find` for `xargs rm`. It then stays in the removal, whatever others
 //! list, until it lists a directory from which the removal has taken names.
+//!
+//! A restore that also brings back an earlier deletion can damage data: SQLite rolls back a journal that it
+//! finds. The masters cannot group unlinks, because they see neither processes nor cached listings.
 
 use dfs_proto::InodeNo;
 use dfs_proto::v1::Attr;

@@ -1,5 +1,8 @@
 //! Handoff: files that another client reads just after their close. The writer commits them at once and
 //! returns their leases unasked, so the reader waits for no callback and no recall.
+//!
+//! The lease goes back only after the commit's response. With one message for both, a client whose leader
+//! fails could not know whether to reclaim the lease.
 
 use crate::leases::Kind;
 use crate::session::LeaseRecall;

@@ -1,4 +1,10 @@
 //! Writing one file together with other clients, under range leases (`docs/design/leases.md`).
+//!
+//! `fsync`, locks and an open for writing recall no range lease. A read, a mapping, `O_APPEND`, a truncation,
+//! a change of attributes or names, a snapshot, and `stat` on a mount that has the file open do.
+//!
+//! Writers take turns with whole leases instead if the file is near a quota or has set-id bits or flags, or
+//! if the holder has buffered attributes or appends, has a prepared commit, or has written through a mapping.
 
 use crate::leases::{Coverage, LeaseTerm, Ranges};
 use crate::vfs::{Client, ClientState, OpenFile};

@@ -3,6 +3,9 @@
 //! In S3 a bucket's ACL covers listing and writing at any depth, and says nothing about reading objects. A
 //! bucket that S3 has created or given an ACL is *managed*: its default ACL keeps new files private, and the
 //! directories that S3 creates in it follow the bucket's own permissions.
+//!
+//! A directory that another protocol creates in a managed bucket is private until the bucket's ACL is put
+//! again. PutBucketAcl is refused for a bucket with a default ACL from `setfacl`.
 
 use super::grants::Grants;
 use super::posix::{ALL, Access, SEARCH};

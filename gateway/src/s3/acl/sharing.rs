@@ -3,6 +3,10 @@
 //! The permission to search the bucket would also open each file that a mount has left readable in it. So a grant
 //! changes no directory. The file's trusted record names its grantees instead, and the gateway finds the object
 //! for them. The masters still check the file's own ACL against the caller.
+//!
+//! Such a grantee reads the object only under the key that was granted, and only if it belongs to the
+//! bucket's owner or to root. If a user other than root restores the object from a snapshot, its ACL must be
+//! put again.
 
 use super::directories::Management;
 use super::grants::{Grantee, Grants};

@@ -2,6 +2,11 @@
 //!
 //! The gateway opens files for other users on the strength of it. Any writer of a file can change the object's
 //! record, so this is an attribute that only root can set.
+//!
+//! The record is JSON. `grants` has pairs of a grantee (`"everyone"`, `"authenticated"`, `{"user": UID}`,
+//! `{"group": GID}`) and 4 to read, 2 to write, or 6. It is written at every level. Away from its place a
+//! file has no grants, and a sealed version is closed to all but its owner. Without the attribute, a file's
+//! ACL counts as its grants if its record has `granted` and only its owner may write it.
 
 use super::grants::{Grantee, Grants, WRITE};
 use super::posix::Access;

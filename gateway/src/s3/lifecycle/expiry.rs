@@ -2,6 +2,10 @@
 //!
 //! Several gateways may do that at once, beside clients. Each delete therefore names the inode or the version
 //! that has expired: it does nothing if another gateway was first, or if the key has a new object by then.
+//!
+//! A version is noncurrent from the birth of its successor's twin. If a mount has replaced or removed the
+//! file, the sweep creates that twin or marker first. If an older version's file comes back to its key, that
+//! version's period still counts from its first replacement.
 
 use super::rules::{Rules, Subject};
 use super::{rules_of, subject};

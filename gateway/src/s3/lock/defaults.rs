@@ -1,4 +1,6 @@
 //! A bucket's Object Lock configuration: that it has Object Lock, and the retention of its new versions.
+//!
+//! A user who may write the file of the bucket's settings can change the default retention.
 
 use super::parse_mode;
 use crate::s3::Store;

@@ -1,4 +1,4 @@
-//! Object Lock. The masters keep and enforce the lock of a version's twin (docs/design/object-lock.md). The
+//! Object Lock. The masters keep and enforce the lock of a version's twin (`docs/design/history.md`). The
 //! gateway only translates, and applies a bucket's [`defaults`].
 
 mod arrivals;

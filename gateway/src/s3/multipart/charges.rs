@@ -5,6 +5,8 @@
 //! an object fits wherever a put of it would. A missing link costs only its charge.
 //!
 //! The links can outlast their upload, as after a restore. The sweep finds them by the cluster's list of quotas.
+//!
+//! The hidden directory with the links is `.dfs-uploads-UID-ID`.
 
 use super::staging::{PARALLEL_REMOVALS, Staging, is_id, is_private_dir, keep_no_history, list_names};
 use crate::files::{self, found};

@@ -4,6 +4,8 @@
 //! A user may be able to write only a directory below the bucket, such as a home. The gateway then adds and
 //! removes that user's directory on its own account. A mount can fill it too, so it gets the home's limits.
 //! The parts also count in the home itself: see [`Charges`].
+//!
+//! A part's name is its number in five digits.
 
 use super::charges::{self, Charges};
 use crate::files::found;

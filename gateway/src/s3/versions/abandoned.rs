@@ -3,6 +3,9 @@
 //! Versions follow a `chmod` of the key's file. Once a mount has removed, renamed or replaced that file,
 //! nobody can tell which permissions it had last. So the versions are *abandoned*, and count as private. The
 //! next change of the key's history would hide that state, and therefore first makes them private for good.
+//!
+//! A request that meets another's unfinished delete of the same key takes it for such a removal, and so may
+//! close more than it must.
 
 use super::history::{History, stored_label};
 use super::label::Label;

@@ -3,6 +3,9 @@
 //! A `chmod` of a file does not reach its twins, and a mount can enter the archive. So the masters let only its
 //! owner read a twin: the permissions of all others are [sealed](Access::store_sealed). The gateway applies those,
 //! together with the present permissions of the key's file, and then reads the twin as its owner.
+//!
+//! In a sealed ACL (level 8) the mask is `-wx`, the entry for others lacks `r`, and an entry for the group
+//! 4294967294 holds what others may do.
 
 use super::abandoned::Abandoned;
 use super::history::History;

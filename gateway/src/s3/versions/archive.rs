@@ -3,6 +3,11 @@
 //! The writers of a bucket may add and delete versions. The archive's top admits only those users, and
 //! the directories below it admit all. A bucket's permissions can change through a mount, so each use compares
 //! them, and the gateway corrects the top on its own account.
+//!
+//! A version is `.dfs-uploaded/KEY/.dfs-upload-f-ID`, or `.dfs-upload-d-ID` for the key `KEY/`. A delete
+//! marker is an empty file. `user.s3.tags.v1`, a JSON object, replaces the tags of a version's record. From
+//! level 8, the value of `trusted.s3.archive.v1` on the top is its birth time, once its versions count once
+//! in quotas.
 
 use super::label::Label;
 use super::unmarked::archive_value;

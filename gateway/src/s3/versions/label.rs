@@ -2,6 +2,11 @@
 //!
 //! As text it is the time in nanoseconds and a random number, each in 16 hexadecimal digits, and a letter for
 //! its kind. That is also the id, except of the one version of a key whose id is `null`.
+//!
+//! A file from a mount has no label. Its id derives from its birth time, modification time and ETag. A label
+//! is void once the file is edited, or renamed to another key.
+//!
+//! A label's letter is `a` for a version and `b` for a marker, or `c` and `d` if the id is `null`.
 
 use dfs_client::v1::Timestamp;
 use std::fmt;

@@ -1,4 +1,4 @@
-//! Versioning (docs/design/s3-versions.md).
+//! Versioning (`docs/design/history.md`).
 //!
 //! The latest version of a key is an ordinary file, so mounts see it. Every version that S3 has acknowledged,
 //! the latest included, also has a *twin* in the bucket's hidden [`archive`], which no mount replaces by
@@ -7,6 +7,21 @@
 //! 1. It archives the present object if that has no twin, as one from a mount has not.
 //! 2. It gives the key to the new file, on condition that the present object still has it.
 //! 3. It archives the new file's twin, and answers.
+//!
+//! The file that has the key is always the latest version, whatever the archive says. So a crash between two
+//! steps does no harm:
+//!
+//! | request | steps | after a crash between them |
+//! |---|---|---|
+//! | put | as above | the next change archives the unanswered version |
+//! | delete | archive; remove the file; link a marker | a key without a file shows an implied marker |
+//! | delete a version | give the key to its predecessor; remove the twin | the request can be repeated |
+//!
+//! The twin of a version that has had a lock is removed first, because the masters may refuse that.
+//!
+//! Versions are files, because rows at the masters would give quotas, snapshots, fsck and the trash a second
+//! kind of name. A twin is no hard link: an edit through a mount would change the version, and a lock would
+//! freeze the key.
 
 mod abandoned;
 mod access;

@@ -1,4 +1,8 @@
 //! Twins: the archived copies of versions. A twin shares its data with the file that has the key.
+//!
+//! A copy gets its name only while its original is unchanged. So a version that one gateway deletes does not
+//! return through another that is archiving it, or giving it the key. The exceptions are a key that ends with
+//! `/`, and a version whose own put has not been answered yet.
 
 use super::history::{History, stored_label};
 use super::label::Label;

@@ -1,14 +1,16 @@
 //! The write-ahead log on disk, built on the `raft-log` library.
 //!
 //! `raft-log` writes records into chunk files, fdatasyncs them on its own thread before it calls back, and
-//! fsyncs the directory when it creates or removes a file (docs/adr/0001-raft-log.md). This crate adds four
-//! things:
+//! fsyncs the directory when it creates or removes a file. This crate adds four things:
 //!
 //! * a checksum on each payload's length (`storage/log_record.rs`);
 //! * detection of torn writes before the log is opened (`torn_tail.rs`);
 //! * a journal in which small appends are synced, from level 7 on (`journal/`);
 //! * preallocated blocks beyond the end of the last file, so that admitted entries still fit when another
 //!   process fills the disk.
+//!
+//! A leader syncs an entry before it replicates it. Doing both at once is faster, but openraft 0.9 resumes a
+//! leader's term after a restart, so a leader must never lose an entry that a follower has.
 
 use super::journal::{self, Extent, Journal};
 use super::torn_tail::cut_torn_tail;

@@ -16,8 +16,7 @@
 //! Until then it stores what the leader sends, because only the log names the other masters. It acknowledges
 //! what cannot advance the commit index: checkpoints, committed entries and entries of earlier leaders. With
 //! (1) alone it acknowledges the other entries too, without which a group of two would commit nothing. It
-//! refuses empty appends, which may be read barriers. `docs/adr/0003-admission-after-disk-loss.md` has the
-//! argument.
+//! refuses empty appends, which may be read barriers.
 
 use crate::replica::ReplicaState;
 use crate::storage::raft_meta::{LogId, Membership, Vote};

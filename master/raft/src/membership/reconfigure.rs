@@ -7,6 +7,9 @@
 //!
 //! [`Group`] decides without I/O. [`Node`] probes the masters and has openraft carry out the step. Every step
 //! is idempotent, so this leader or the next may repeat it.
+//!
+//! A removed master learns of its removal from any master that it asks for a vote, and stops campaigning. It
+//! cannot lead, so it serves no client.
 
 use super::relocation;
 use crate::codec::ProbedRow;

@@ -13,6 +13,9 @@
 //! A follower does not accept a new address by itself. It may merely be cut off from the original, and would
 //! form a second majority with the copy. If a majority has moved there is no leader, and the operator gives
 //! the addresses as `peers`.
+//!
+//! Because of the calls back, each master must be able to connect to every other. A clone of a running
+//! machine's memory has the original's process number, and is not told from it.
 
 use crate::codec::{Body, Envelope, ProbeRow, SenderRow};
 use crate::replica::ReplicaState;

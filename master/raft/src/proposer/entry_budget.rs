@@ -1,4 +1,10 @@
 //! Where a log entry ends, by the work of its commands. No I/O.
+//!
+//! A command beyond the budget, such as the growth of a file with 65,000 links, is an entry by itself, and
+//! nothing is proposed behind it. Other sessions wait for that one command.
+//!
+//! While several identities are active, a session's share of an entry is adjusted so that the entry takes as
+//! long to apply as to commit. A busy session then gets about half of the state machine's time.
 
 use super::fair_queue::Flow;
 use crate::commands::ENTRY_WORK;

@@ -1,8 +1,11 @@
-//! Cold reads: keeps the state store's waits for the disk away from the threads that serve requests
-//! (`docs/adr/0032-cold-reads.md`).
+//! Cold reads: keeps the state store's waits for the disk away from the threads that serve requests.
 //!
 //! Neither engine can tell in advance whether a row is cached. So [`Watched`] notices the reads that have
 //! waited, and each kind of work has a [`ColdReads`] that predicts from them whether its next ones will.
+//!
+//! A request that is predicted cold runs twice: first on a blocking thread, only to fill the caches. Running
+//! every read there would cost each warm request two thread switches. Without `CONFIG_TASK_IO_ACCOUNTING` in
+//! the kernel, no read counts as cold.
 
 use crate::state::kv::{Each, EachKey, Skip};
 use crate::state::{Kv, WriteSet};

@@ -87,7 +87,7 @@ fn judge(reserve: u64, free: u64, held: bool) -> Verdict {
 }
 
 /// Turns copy-on-write off for the files that are created below a directory on btrfs. There, every overwrite
-/// would need a new block, which no preallocation can hold.
+/// would need a new block, which no preallocation can hold. btrfs keeps no checksums of such files.
 pub fn overwrite_in_place(dir: &Path) -> io::Result<()> {
     let dir = fs::File::open(dir)?;
     if fstatfs(&dir)?.f_type == libc::BTRFS_SUPER_MAGIC {

@@ -2,6 +2,13 @@
 //!
 //! Each attempt asks the follower what it has, and continues from there. If an earlier leader began the
 //! transfer, this one relays the rest of that master's file. Only a connection without progress times out.
+//!
+//! A cut connection resumes at the last byte received, and a restarted follower after its last intact block.
+//! If the former leader stays down or no longer has its file, this one sends its own. If the file fails
+//! verification, the leader verifies its copy, and replaces it if it is damaged.
+//!
+//! The leader sends a file, because a view of the store would end with the leader's process, and the store's
+//! own files do not suit a follower with another engine.
 
 use super::auth::reply_body;
 use super::network::{ConnectionKind, Peer, SILENCE, is_refusal, transfer_time};

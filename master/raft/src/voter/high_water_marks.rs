@@ -3,6 +3,8 @@
 //!
 //! A mark is a lower bound that stays true for as long as the other master keeps its data directory. So the
 //! file `PEERS` may be old, missing or damaged: that only hides a rollback.
+//!
+//! A leader that was killed has forgotten up to 2 s of acknowledgements.
 
 use crate::RaftConfig;
 use crate::codec::{MarkRow, MarksRow};

@@ -2,6 +2,19 @@
 //!
 //! It names the mount's identity, so it ends with that identity. It carries a narrower rule of its own: one
 //! user, below one directory.
+//!
+//! The alternative was to run each command inside the mount. That would put every restore and listing into a
+//! root process, behind a second protocol.
+//!
+//! | way out | what prevents it |
+//! |---|---|
+//! | Another user's ids | The mount takes them from the kernel, and its identity's rule applies to them |
+//! | A bind mount's parent, or a write through a read-only one | It gets the ioctl's directory and flags |
+//! | An overlay, which acts with its mounter's rights | It passes no ioctl on, unlike an xattr |
+//! | The identity's keys, links, mirrors and lock grant | The gate and the session refuse those calls |
+//! | Reading a file that the user may only execute | An open for execution counts as one for reading |
+//! | A root below a directory that was once closed | It reaches no snapshot above its root |
+//! | Keeping it | It is short-lived, and cannot be renewed without the mount |
 
 pub mod rules;
 

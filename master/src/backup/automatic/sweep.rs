@@ -1,4 +1,7 @@
 //! Reconciles the chunk daemons' backup files with the committed list. It never runs during an upload.
+//!
+//! A new leader completes an incomplete backup if it finds the manifest, and otherwise forgets it. A sweep
+//! spares the files of later terms, so a deposed leader cannot delete its successor's backup.
 
 use super::plan::{Daemon, Situation};
 use super::store::{AT_ONCE, Found, Store};

@@ -2,6 +2,8 @@
 //!
 //! Chunk daemons and clients know the members' addresses, and would find the restored master there. At any
 //! other address nobody looks for it, so a drill may run beside the original.
+//!
+//! If all earlier masters are down or out of reach, a mistaken restore looks like a real one.
 
 use crate::leader::membership::rival;
 use crate::storage::raft_meta::StoredMembership;

@@ -20,6 +20,9 @@
 //! before its first backup and before step 4. If it finds one, it disowns the tier.
 //!
 //! `run.rs` carries out the decisions.
+//!
+//! An interim backup follows uploads, a change of keys or an election, unless scheduled backups are off. The
+//! next backup replaces it, and it does not count towards those that are kept.
 
 use crate::chunks::tiers::upkeep_state::UpkeepState;
 use dfs_proto::v1::{TierBackup, TierRow};

@@ -2,6 +2,12 @@
 //!
 //! A chunk has a class only while all its replicas or fragments are on such disks. One that spills over has none,
 //! so the conversion job finds it due for the class of its files, and moves it once there is space.
+//!
+//! So the leader keeps no state for each replica, and a new leader finds what is misplaced in the chunk
+//! reports. The price is that all replicas are rewritten for one that is misplaced.
+//!
+//! A daemon takes the class of a new file from the append, which no token covers. A modified client can
+//! therefore put its chunks on any disk of their daemons.
 
 mod plan;
 mod policy;

@@ -8,6 +8,10 @@
 //!
 //! The old chunk is untouched until the new one is complete and verified (I16). It then follows the rules of
 //! any unused chunk, so cached layouts and backups stay valid.
+//!
+//! The job sees only committed state, so buffered writes need no special handling. It copies stored bytes,
+//! and skips a chunk that is not under the current data key. Re-encryption therefore comes first, and an
+//! encrypted cluster uploads only ciphertext.
 
 mod build;
 mod error;

@@ -5,6 +5,10 @@
 //! are copied into a new chunk in file order and merged.
 //!
 //! `run.rs` carries out the decisions.
+//!
+//! A run is merged only if it has many short slices, which bounds the write amplification. Slices with holes
+//! between them stay as they are. So do those that a snapshot or an explicit backup keeps, until the file is
+//! read. Under a history allowance, those of snapshots and versions are never copied.
 
 use dfs_proto::limits::{
     COMPACT_RESTS_DOUBLED, DEFRAGMENT_BELOW, DEFRAGMENT_MEAN, DEFRAGMENT_PATIENCE, DEFRAGMENT_PIECES,

@@ -1,5 +1,7 @@
 //! Whether chunk daemons can be stopped now. It reads each of their chunks, because the scanner's counts may
 //! be minutes old, and relies only on daemons that are heard from after the question.
+//!
+//! The answer reserves nothing. Every inode is read if fewer than nine daemons with space would be left.
 
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::placement::min_free_space;

@@ -11,6 +11,10 @@
 //! | is new, at the address of a registered one | unless that one holds the last replica of a chunk |
 //!
 //! The backup of a restored cluster may predate the registration of a daemon.
+//!
+//! A new daemon takes no appends until a leader has admitted it. Its empty directory may be the mount point
+//! of a missing disk, and clients may still be writing to its predecessor at that address. Mounting the disk
+//! would hide what they wrote.
 
 use crate::chunks::manager::ChunkManager;
 use crate::chunks::stripe::Stripe;

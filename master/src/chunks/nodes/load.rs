@@ -1,4 +1,7 @@
 //! Disk load: how much slower or busier a chunk daemon is than the median of all. No I/O.
+//!
+//! The figures cover a whole daemon, not one of its disks, and do not include short-circuit reads. Failure
+//! domains still come first in placement.
 
 use dfs_proto::v1::DiskLoad;
 

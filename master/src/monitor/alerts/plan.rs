@@ -13,6 +13,10 @@
 //! third of an alert's period: a false alarm never leaves a later attack with less than the other two.
 //!
 //! `run.rs` carries out the decisions.
+//!
+//! Any user can raise an alert, so it protects only directories, and each item for a bounded time from its
+//! own loss. The earliest protection has the data from before an attack, so it never makes way for a later
+//! one.
 
 use bytes::Bytes;
 use dfs_proto::InodeNo;

@@ -1,5 +1,10 @@
 //! The bounds of the policies that a confined identity sets, as pure decisions. The cluster's default, and a
 //! value that the inode already has, are always allowed.
+//!
+//! A file that a confined identity restores, or replaces through the gateway, gets its directory's policy
+//! where the old one is out of bounds.
+//!
+//! The leader checks the bounds from its settings, which needs no stored format and holds for every client.
 
 use crate::leader::confined_settings::ConfinedSettings;
 use dfs_proto::storage::StorageClass;

@@ -3,6 +3,14 @@
 //!
 //! Frames are checked as they arrive, and queries when they read the state. The state machine checks
 //! mutations again.
+//!
+//! An inode outside the scope is refused like a missing one. A confined or root-squashed client gets no
+//! layout prefetch, small-file readahead or short-circuit read, because those expose a chunk's other files.
+//! For a user identity the leader has set-id bits cleared by a write whether or not the client asks.
+//!
+//! A confined identity reaches exactly the files that have a name below its root. A file that leaves stays
+//! usable while it is open, until the next failover. If it was opened from the client's cache, reads may fail
+//! with ESTALE earlier.
 
 mod bounds;
 pub mod mirrors;

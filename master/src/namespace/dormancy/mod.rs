@@ -14,6 +14,10 @@
 //! still be on its way into the log. So no lock has two holders, whichever master leads (I18).
 //!
 //! `record.rs` and `table.rs` decide, without I/O. `transitions.rs` and `upkeep.rs` write the log.
+//!
+//! The session itself is not resumed, because its chunks, reserved inode numbers and requests in flight would
+//! each need an epoch. Lease hints cannot stand in for the logged grants: a lock needs no lease, and
+//! neighbouring files share a hint.
 
 mod record;
 mod table;

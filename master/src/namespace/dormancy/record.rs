@@ -1,4 +1,10 @@
 //! The record of one dormant session: which locks it may hold, and which inodes it may have open. No I/O.
+//!
+//! | the leader knew | grants that are logged | orphans that are kept |
+//! |---|---|---|
+//! | The session's locks and opens | The first one on a file that conflicts | Those that it had open |
+//! | Its leases, which allow delegations | Each new range of an open, write-leased file | The leased ones |
+//! | Nothing, because of an election | Each new range of any file that existed then | All that existed then |
 
 use crate::namespace::locks::table::{Kind, Lock};
 use dfs_proto::InodeNo;

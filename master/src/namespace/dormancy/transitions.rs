@@ -1,4 +1,7 @@
 //! The transitions of a dormant session: writing its record, contesting its locks, and inheriting them.
+//!
+//! Inherited locks are logged as grants too, before the welcome, because another dormant client may buffer
+//! writes that it made under the same lock earlier.
 
 use super::record::{ENTRIES_MAX, span_of, spans_of};
 use super::table::Origin;

@@ -1,4 +1,6 @@
 //! The job that removes the records of dormant sessions, and logs the time that passes for them.
+//!
+//! That time is measured on the leaders' boot clocks, so a wrong wall clock cannot shorten the period.
 
 use crate::leader::LeaderError;
 use crate::leader::job::{BackgroundJob, Progress, Total, record_error};

@@ -1,4 +1,7 @@
 //! Asynchronous operations that arrive after their lease was lost, and after another client's change.
+//!
+//! They are refused. But a change of owner, or to a narrower mode, is applied all the same if no other client
+//! has changed the mode or the owner, because later writes may rely on it.
 
 use crate::state::{self, Kv};
 use dfs_proto::InodeNo;

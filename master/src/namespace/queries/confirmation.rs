@@ -1,8 +1,22 @@
-//! Which responses need no round of heartbeats (ADR 40).
+//! Which responses need no round of heartbeats.
 //!
 //! A new leader changes no inode within a session's lease hints until that session has reclaimed or expired.
 //! A client that has reclaimed ignores its former stream, and one whose leases are valid has not expired. So
 //! even a deposed leader can answer it about such inodes, with the guarantee of the client's own cache.
+//!
+//! All of this must hold:
+//!
+//! | condition | reason |
+//! |---|---|
+//! | The client's leases were valid when it sent the request | No leader had expired its session |
+//! | Its hints cover each inode, and nobody else has a write lease on one | Only this leader changes them |
+//! | No change of them is on its way through the log | A new leader may have applied it |
+//! | The response is no refusal, and the identity has no subtree and no user | These depend on other inodes |
+//! | It grants no write lease under a quota | A new leader may have given the quota away |
+//! | A round has succeeded recently | A leader without a majority must send its clients away |
+//!
+//! Confirming the term with a follower instead would need each client to connect to a majority of the
+//! masters.
 
 use super::ReadOp;
 use crate::leader::NotLeading;

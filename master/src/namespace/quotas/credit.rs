@@ -1,4 +1,11 @@
 //! Credit: bytes that one file may add to its quotas, reserved for as long as its write lease lasts.
+//!
+//! A write needs credit if it exceeds the session's window, leaves a hole, or goes to a file with several
+//! names or a mark. The client does not know the holes. So it sends the ranges of all that it buffers, and
+//! the leader reserves the holes in them. The answer adds spare bytes for later writes anywhere in the file.
+//!
+//! If reservations or the unused credit of other files are in the way, the leader takes them back. A write
+//! that does not fit even then fails with EDQUOT.
 
 use super::ledger::{Credit, RECALLS, or_none};
 use super::table::{BYTES, QuotaId};

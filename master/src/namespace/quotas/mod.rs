@@ -1,5 +1,5 @@
 //! Makes a client fail a call with EDQUOT, instead of acknowledging a change that the state machine will
-//! refuse (`docs/design/credit.md`).
+//! refuse (`docs/design/history.md`).
 //!
 //! Each write lease below a quota is covered by a reservation for its session, or by credit for its file.
 

@@ -1,5 +1,12 @@
 //! Write windows: reserves a part of each quota for the sessions that get write leases below it, and keeps
 //! the reservations within what the quota leaves.
+//!
+//! A session has one window, that of its smallest reservation. A file outside that quota is exempted by one
+//! request. Below quotas for users and groups, the window lists the owners that it is for: the first change
+//! for another owner is synchronous, and makes that owner's reservations.
+//!
+//! When a quota no longer covers all reservations, the leader closes the windows and recalls the write leases
+//! below it. The sessions then get smaller reservations, or none.
 
 use super::ledger::{Ledger, free, or_none};
 use super::table::{self, Amount, QuotaId, Writer};

@@ -1,4 +1,7 @@
 //! Session expiry: the job that closes silent sessions and deals with recalls that make no progress.
+//!
+//! A silent session is closed even if no other client needs what it holds. Otherwise a dead client would
+//! delay the others after every election.
 
 use super::Session;
 use super::slow_recall::{RECALL_WAIT, Remedy, SlowRecall};

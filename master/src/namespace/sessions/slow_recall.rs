@@ -8,6 +8,8 @@
 //!
 //! A revoked lease still needs its return, because only the client can stop its programs from using the
 //! cache.
+//!
+//! A client that has not attached to this leader cannot be told of a revocation, and is fenced without one.
 
 use dfs_proto::limits;
 use std::time::Duration;

@@ -2,6 +2,9 @@
 //!
 //! A watcher reads the audit log at its own pace, so no writer waits for it and nothing queues for it. One
 //! that stalls holds a single page.
+//!
+//! A watcher sees the names that `find` would show it both at the time of the change and now. An identity
+//! with a root sees no change from before it got that directory, and gets one `missed` in their place.
 
 use super::FOLLOW_POLL;
 use crate::access::identity_rules::IdentityError;

@@ -1,5 +1,7 @@
 //! Access control in the state machine: the rows of identities, the parent index, and the check of a
 //! session's scope (I13).
+//!
+//! The scope is checked here, because only the state machine sees the earlier mutations of a pipeline.
 
 pub mod author;
 pub(super) mod former_roots;

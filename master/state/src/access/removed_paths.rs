@@ -1,5 +1,9 @@
 //! Access to removed files (I13): a user must pass each directory of the former path, with the permissions
 //! that it had at the removal and with those that it has now.
+//!
+//! A removed directory keeps its permissions while it is in the trash, but may leave before the entries below
+//! it. So if a user's file is removed by another user, its entry records the ancestors that not everyone
+//! could search. The inode points to one of its entries, so the same check applies to access by number.
 
 use super::{former_roots, parent_index};
 use crate::history::keys::trash;

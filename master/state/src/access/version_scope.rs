@@ -1,5 +1,9 @@
 //! The scope of versions: a caller sees one only if it could reach the file while that had this content
 //! (I13). A rename, a hard link or a moved directory thus discloses the current content and no earlier one.
+//!
+//! A version records its *places*: the directories above the file's names, with the permissions of those that
+//! not every user could search. They are recorded again at a rename and just before the content is
+//! overwritten, so moving a directory costs nothing.
 
 use super::former_roots;
 use super::parent_index::{self, DEPTH_MAX, NO_PARENT};

@@ -1,4 +1,11 @@
 //! Access to snapshots, versions and the trash by inode number (I13). Every `tx` here includes the views.
+//!
+//! A confined identity reaches an inode of a snapshot only if it reaches the snapshot's directory now, and
+//! the snapshot has the inode on a path that its user could search then.
+//!
+//! From level 8 it also reaches its own root in the snapshots of the directories above it. Such a snapshot
+//! must be from after the identity got that root, or show the root as its user's: an older one may have a
+//! previous tenant's files.
 
 use super::parent_index::{DEPTH_MAX, NO_PARENT};
 use super::scope::{self, VISITS_MAX};

@@ -1,5 +1,8 @@
 //! The audit record of a mutation. All masters must compute the same bytes, so any change here needs a new
 //! feature level.
+//!
+//! Access times and the expiry of trash and snapshots are not recorded. A `write` is one commit, and has the
+//! uid that opened the file, or none if several users of that mount did.
 
 use super::paths::{NameOfInode, Paths};
 use crate::context::ApplyContext;

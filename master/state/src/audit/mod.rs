@@ -1,6 +1,9 @@
-//! The audit log and the intrusion alerts in the replicated state (`docs/design/audit.md`).
+//! The audit log and the intrusion alerts in the replicated state (`docs/design/security.md`).
 //!
 //! The command that makes a change also writes its record, so the log has each change exactly once.
+//!
+//! Only the state machine knows whether a change succeeded, and under which path. A file beside the Raft log
+//! would need its own replication, recovery and backup.
 
 pub(super) mod change;
 pub mod feed;

@@ -3,6 +3,9 @@
 //!
 //! It reads each row once, and copies the fields that it needs into temporary tables (`state/sort/`). Every
 //! rule is then a merge join of tables in the same order, so memory does not grow with the state.
+//!
+//! Looking rows up instead would cost several random reads for each file. Comparing sums of key ranges shows
+//! only equality, and many rules are inequalities or span three tables.
 
 mod counters;
 mod data;

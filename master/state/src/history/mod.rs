@@ -13,6 +13,10 @@
 //!
 //! A snapshot reads the first history row at or above its id, and otherwise the live row. A version is a
 //! snapshot of one file.
+//!
+//! History is derived from the rows that a command changes, so a new operation cannot forget it. The trash
+//! keeps the removed inode itself, because a snapshot for each removal would cost several rows for each
+//! slice.
 
 pub(super) mod as_of;
 pub(super) mod changes;

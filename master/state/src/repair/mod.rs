@@ -5,6 +5,26 @@
 //! `/lost+found`. No slice, inode or chunk is removed, so no data is. Each fault is verified again against
 //! its own rows. Where those cannot tell (a link count follows only from all directories together), the check
 //! supplies the value, and it applies only if the inode has not changed since.
+//!
+//! | fault | repair |
+//! |---|---|
+//! | Wrong cluster counters | Corrected by the difference, which stays right during concurrent changes |
+//! | Next ids that are too low | Raised far above all used ids, as in a restore |
+//! | A chunk's live bytes or index rows | Rebuilt from the chunk and its extents |
+//! | A row or a directory entry whose subject is gone | Removed |
+//! | A slice whose extent is missing or too short | The extent is created or extended, if the range is free |
+//! | An extent with a wrong user count | Recounted, and removed if no slice refers to it |
+//! | A wrong link count, size, parent or flag | Corrected. A file with data beyond its end is extended |
+//! | Slices or entries of a missing inode | It is recreated for root alone; mode, owner and times are lost |
+//! | An inode with a link count but no name | Linked as `/lost+found/#NUMBER` |
+//! | A file with a higher replication factor than a chunk of it | Gets a pending replication change |
+//!
+//! These faults are only reported: a slice or an extent whose chunk is gone or too short, overlapping slices,
+//! an xattr with a missing part, a chunk without replicas or at odds with its fragments or objects, and a
+//! directory with two names or in a cycle.
+//!
+//! Each command states how many `Mend` commands the checked state had seen. One from a concurrent check or a
+//! former leader therefore has no effect.
 
 mod allowances;
 mod data;

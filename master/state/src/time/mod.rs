@@ -1,4 +1,4 @@
-//! The arithmetic of the cluster time (`docs/design/time.md`, I20). The master has the clock.
+//! The arithmetic of the cluster time (`docs/design/raft.md`, I20). The master has the clock.
 
 pub mod backup_dates;
 mod reading;

@@ -5,6 +5,11 @@
 //! corrects all other cases (`namespace/charges.rs`).
 //!
 //! A charge lapses if its directory is removed, because the directory's counters leave the tree with it.
+//!
+//! A clone into or out of an orphan stores no data. For it, the files with and without a name may each fill a
+//! quota. A restore can thus replace a file that takes most of the quota.
+//!
+//! Charging every orphan until it is freed would double the accounting of a removal.
 
 use super::{Directories, policy};
 use crate::access::parent_index;

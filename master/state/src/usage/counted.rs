@@ -1,4 +1,8 @@
 //! What a quota counts, and the refusal of what exceeds it.
+//!
+//! The first 256 bytes of an inode's xattrs are free, so that an inherited ACL does not make a create fail.
+//! Clones into unnamed files may fill a quota once more, because a restore builds a file that way before it
+//! replaces the old one.
 
 use super::ledger::Ledger;
 use super::links::guests::{self, Guests};

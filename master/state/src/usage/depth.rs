@@ -1,4 +1,4 @@
-//! The depth limit (`docs/design/fairness.md`).
+//! The depth limit (`docs/design/sessions.md`).
 //!
 //! A rename must know the *height* of the tree that it moves: the most directories on a path down from its
 //! top. Each directory's row counts its subdirectories by their heights, so the height also falls exactly

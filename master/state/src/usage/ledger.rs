@@ -5,6 +5,9 @@
 //!
 //! Most trees have few owners, so the first counters are part of the directory's row and cost no further
 //! write. The others are *spilled* into rows of their own.
+//!
+//! Every directory counts each user and group, with or without a quota. Otherwise a new quota would need a
+//! scan, and a large tree could not move across one.
 
 use super::totals::{Shares, Totals, Weight};
 use crate::keys::{self, tag};

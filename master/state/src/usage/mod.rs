@@ -1,4 +1,4 @@
-//! Recursive usage counters and quotas (I15). `docs/design/quotas.md` has the design.
+//! Recursive usage counters and quotas (I15). `docs/design/history.md` has the design.
 //!
 //! Each directory has a row with its parent, its policies and the totals of all names below it. The command
 //! that changes a total changes those of all ancestors too.

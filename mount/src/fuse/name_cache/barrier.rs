@@ -10,6 +10,11 @@
 //! lock, or resolves its last name under it. Only open(2) and link(2) may use such a name without the lock,
 //! and their request is then refused with ESTALE, on which the kernel resolves the path again. Any other
 //! stale name times out within a second.
+//!
+//! A recall cannot simply wait for FUSE_NOTIFY_INVAL_ENTRY: that takes the directory's lock, so two mounts
+//! could deadlock. FUSE_NOTIFY_INC_EPOCH takes no lock, but detaches whatever is mounted on dfs directories.
+//! ESTALE cannot replace the barrier, because the kernel repeats a path walk only once, and fstat and
+//! overlayfs not at all.
 
 use super::NameCache;
 use super::SHORT_TTL;

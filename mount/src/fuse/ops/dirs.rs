@@ -8,6 +8,9 @@
 //! cached, and drops its cached ACLs for those that it receives. If it already has most of them, the first
 //! reply holds only `.` and `..`. The kernel then continues without requesting attributes. It requests them
 //! again after a lookup of a name that another client has added, and gets one [bare entry](bare_attr).
+//!
+//! The kernel may not open directories without a request: it would then cache listings without the client
+//! knowing when it filled them.
 
 use crate::fuse::convert::{file_attr, file_type};
 use crate::fuse::file_cache::attrs::Use;

@@ -2,6 +2,9 @@
 //!
 //! Both kinds are byte-range locks at the master, on ranges that never overlap (`convert.rs`). Here they
 //! differ only in how a blocking request converts an existing lock.
+//!
+//! Locks on directories never arrive here: `fuse_dir_operations` in fs/fuse/dir.c has neither `.flock` nor
+//! `.lock`, so the kernel keeps them locally.
 
 use crate::fuse::convert::{kernel_lock_end, kernel_lock_type};
 use crate::fuse::file_cache::write_queue::EarlierWrites;

@@ -1,5 +1,8 @@
 //! SETATTR handling. The kernel sends the same request for different system calls, so the handler uses
 //! `/proc` to distinguish them.
+//!
+//! `chown(-1, -1)` by a non-owner, on a set-id file that is open for writing here, succeeds and changes
+//! nothing. ext4 returns EPERM, but FUSE sends the same request before a write.
 
 use super::files::File;
 use super::locks::in_call;

@@ -1,5 +1,5 @@
 //! Where a mount keeps its journal, and how long it waits for the replay of earlier ones
-//! (`docs/design/journal.md`).
+//! (`docs/design/data.md`).
 
 use super::{MountProcess, ShutdownRequests, is_root};
 use crate::process::options::Options;

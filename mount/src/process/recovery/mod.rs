@@ -1,5 +1,4 @@
-//! Crash recovery (`-o recover`): keeps a FUSE connection alive without its process
-//! (`docs/design/crash-recovery.md`).
+//! Crash recovery (`-o recover`): keeps a FUSE connection alive without its process (`docs/design/data.md`).
 //!
 //! A connection lasts while any of its descriptors is open. Holders keep a spare one, on which nothing is read.
 //! When the serving descriptor closes, the kernel fails the requests that were read from it. The others wait.

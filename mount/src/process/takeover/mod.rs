@@ -1,4 +1,4 @@
-//! Takeover (`dfs-mount --takeover`): replaces the process of a live mount. See `docs/design/takeover.md`.
+//! Takeover (`dfs-mount --takeover`): replaces the process of a live mount. See `docs/design/mount.md`.
 //!
 //! ```text
 //!   command.rs            predecessor.rs                          successor.rs

@@ -4,6 +4,10 @@
 //! The new process is a child, which inherits the user, the namespaces, the cgroup, the environment and the
 //! standard streams, unless it asks for the mount itself (`--adopt`). It touches neither the kernel nor the
 //! session before the commit point. Any failure before that only ends the pause.
+//!
+//! The commit point is the new process's write of `serving`. At its deadline this process shuts down the
+//! reading side of the socket, and then reads what has arrived. Either it finds the frame, or the write
+//! fails. So exactly one process continues, even if the new one was only slow.
 
 use super::channel::{Channel, after, decode_path, encode_path, unexpected};
 use super::control_socket::ControlSocket;

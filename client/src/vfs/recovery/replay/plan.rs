@@ -8,6 +8,9 @@
 //! | changed nothing | all of it is written, even if the file has some of it |
 //! | changed only names, mode or owner | what extends the file is written |
 //! | changed the content | appends move to the end; any other data that the file lacks is a conflict |
+//!
+//! Another client's identical append at the same offset can be mistaken for the journal's. A file that does
+//! not get its data gets no new name either.
 
 use crate::data::AttrSet;
 use crate::data::write::outage::Pieces;

@@ -2,6 +2,10 @@
 //!
 //! A hash is the version, a salt of 16 bytes, and 32 bytes of PBKDF2-HMAC-SHA-256. The version fixes the
 //! work, because an identity can store any bytes in its own links.
+//!
+//! PBKDF2 suffices, because a hash is useless without the ticket. Guesses are counted in memory and for each
+//! link: at the masters, recipients could write to the Raft log, and by address, many addresses would
+//! multiply them.
 
 use crate::http::Failure;
 use crate::throttle::Throttle;

@@ -1,4 +1,4 @@
-//! The sync journal: makes a small append durable by overwriting blocks (`docs/adr/0039-sync-journal.md`).
+//! The sync journal: makes a small append durable by overwriting blocks.
 //!
 //! The sync of a file that has grown must also write its inode. So the append goes to the log file without a
 //! sync, and a copy of its bytes is synced in a file of fixed size.
@@ -11,6 +11,9 @@
 //! A log file is truncated only when the log is opened, and the journal is removed before that. So every
 //! complete frame, however old, has the bytes that belong at its place, and recovery writes all of them back.
 //! That leaves at most the last write torn, as it would be without a journal.
+//!
+//! `raft-log` opens its files with `O_APPEND`, so it cannot overwrite zeroes ahead of its end, as chunk files
+//! do.
 
 mod frame;
 #[cfg(test)]

@@ -2,6 +2,9 @@
 //!
 //! sled does not report it. But the kernel counts each thread's read calls, and a cache hit makes none. So
 //! one lookup in `EVERY` is sampled. A sample costs about 10 µs, a thousandth of a busy master's work.
+//!
+//! Rows that changed in the last few seconds are served from memory before the cache, and are not counted. A
+//! lookup beyond the end of a table counts as a hit.
 
 use std::fs::File;
 use std::io::Read;

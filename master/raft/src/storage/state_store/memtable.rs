@@ -4,6 +4,11 @@
 //! all other work for an entry. Buffering is as safe as sled itself. The log holds every entry, and the
 //! applied index is in the same batch as the rows. A kill leaves sled at an earlier entry, from which the log
 //! is replayed.
+//!
+//! Batches are large because many rows, such as stored results and orphans, are gone before they reach sled.
+//! A batch goes in by parts, because sled blocks its readers meanwhile; key order leaves each page in one
+//! piece on disk. The memtable is flushed before a checkpoint is put in place, so the log is never purged
+//! beyond what sled has.
 
 use super::cache_stats::CacheHits;
 use super::layers::{self, Layers, MANY_ROWS, row_bytes, row_count};

@@ -1,5 +1,5 @@
 //! Claims: how the copies of one cluster notice each other in a bucket, and spare each other's objects (I21,
-//! docs/design/claims.md).
+//! `docs/design/chunks.md`).
 
 pub mod branches;
 pub mod plan;

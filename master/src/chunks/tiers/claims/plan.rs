@@ -12,6 +12,24 @@
 //!
 //! Only the reader measures time, with its monotonic clock, and only while the bucket has its own claim for
 //! the others to answer. `run.rs` reads and writes.
+//!
+//! An unused object is deleted when all of these hold:
+//!
+//! 1. No claim in force lists its owner.
+//! 2. If the owner is from before a restore, 7 days have passed since the adoption, and since the last new
+//!    backup under such an owner.
+//! 3. The leader has recently written its claim, and has read the claims after every running cluster could
+//!    answer. The write is waived after a minute of failures, so that a full bucket is still swept.
+//! 4. This leader has drawn the owner, or more than half of the chunk daemons are attached.
+//!
+//! A clone of a running machine's memory has no election. So the leader reads its claim back, and rewrites it
+//! with a new nonce, before each upload and backup. One that finds a nonce that it has not written takes a
+//! new owner and a new claim. This fails only if both do so within the same round trip.
+//!
+//! No copy wins, so a wrong guess about which is in production costs space, not data. One lock object would
+//! need conditional writes, and a clone that starts first would lock the original out. By itself, a majority
+//! of the daemons proves nothing, since a clone of the whole site has one too. A constant heartbeat would
+//! fill a versioned bucket.
 
 use super::store::Claims;
 use dfs_env::defect::{self, Defect};

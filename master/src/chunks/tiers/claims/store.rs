@@ -1,4 +1,6 @@
 //! The codec of claims, version 1, and their objects (docs/formats/forms.md).
+//!
+//! The bucket must show a completed write in the next read and listing.
 
 use bytes::Bytes;
 use dfs_bucket::Bucket;

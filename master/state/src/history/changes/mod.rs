@@ -1,10 +1,20 @@
-//! The change list between two snapshots of a directory. `docs/design/change-list.md` has the design.
+//! The change list between two snapshots of a directory. `docs/design/history.md` has the design.
 //!
 //! This file finds the changes in order, and `page.rs` describes them. A row of an inode that both snapshots
 //! contain differs only if it has a history row with an id between theirs. A directory that only one of them
 //! contains is walked.
 //!
 //! The cursor comes from the client, so every inode in it is located again.
+//!
+//! | stage | lists | so that |
+//! |---|---|---|
+//! | removed | old names, a directory after its entries | only empty directories go, and names are free |
+//! | permissions | inodes whose owner, mode or ACL may differ | a directory closes before it gets files |
+//! | added | new names, a directory before its entries | each parent exists |
+//! | updated | inodes with their ranges, xattrs and times | no later change alters a time |
+//!
+//! A rename is a removed and an added name of one inode. A change may be listed twice, but is never missed.
+//! The cursor holds all state, so another leader can continue it.
 
 mod page;
 mod ranges;

@@ -8,6 +8,9 @@
 //! A confined session gives paths from its root, which may have had other paths before. So the step also
 //! notes in each directory's row since which block its entries agree on its path. Only older ones need a
 //! search of the whole directory.
+//!
+//! A row for each entry and ancestor would multiply the writes of an unlink by its depth, and an index sorted
+//! by path could not list a subtree by age.
 
 use super::read_row;
 use crate::context::ApplyContext;

@@ -1,5 +1,5 @@
-//! Finding trash entries. `ops/namespace/trash.rs` adds and purges them, and
-//! `docs/design/trash.md` has the design.
+//! Finding trash entries. `ops/namespace/trash.rs` adds and purges them, and `docs/design/history.md` has the
+//! design.
 
 pub mod index;
 

@@ -14,6 +14,10 @@
 //! has the bytes. So any replica that is asked during sealing has them, and the commit takes effect. Until
 //! then no other session sees the inode. The session holds the write lease, and the leader keeps that lease
 //! if the session ends (`namespace/leases/table/`).
+//!
+//! Applying the commit at once would leave a file that refers to missing data if the append failed (I1).
+//! Committing only after fsync has returned would lose an acknowledged write in a crash. The price: if the
+//! client and all replicas are lost together, the file is inaccessible until a replica returns.
 
 use super::{done, make_prepared, slices};
 use crate::context::{ApplyContext, Caller};

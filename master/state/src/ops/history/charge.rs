@@ -5,6 +5,10 @@
 //! | trash entry | the removal | the inode's, on its newest entry, once only the trash keeps it |
 //! | version | when the file leaves it behind | the slices and xattrs that were preserved for it |
 //! | snapshot | its creation, if a tenant has taken it or raised its alert | the same |
+//!
+//! A history row is charged to the snapshot or version under which it is stored, and moves with it on
+//! release. So data that both the admin's and a tenant's snapshot keep is charged while the tenant's is the
+//! newer one, or the only one.
 
 use super::{alert_snapshots, snapshots, trim, versions};
 use crate::context::ApplyContext;

@@ -9,6 +9,20 @@
 //! ```
 //!
 //! Versions move and are never shared. A file that gives them away and lives on gets one of its content.
+//!
+//! | a file leaves its name by | handover |
+//! |---|---|
+//! | removal of its last name | yes, except for an S3 object |
+//! | a rename to a backup or temporary name | yes |
+//! | a rename from such a name | no: the next `f.tmp` does not continue `f` |
+//! | another rename | unless it replaces a file, or is a new file that takes a handover |
+//!
+//! Only the same user or the owner takes a handover, and a replacement inherits only if the caller may read
+//! the old file. Succession changes no attribute but the heir's setting, so it recalls no lease.
+//!
+//! Versions belong to an inode: if they belonged to a name, a rename would leave them behind, and hard links
+//! would split them. The names in a rename decide whether a file steps aside or is published, or a reused
+//! temporary name would mix the versions of unrelated files.
 
 use super::save_names::{self, Purpose};
 use super::{handovers, placement, snapshots, trim, versions};

@@ -1,4 +1,7 @@
 //! File versions: numbered snapshots of one file, of which the newest `Attr.versions` are kept.
+//!
+//! Versions follow every rename, and access is decided when one is read, by its file's ancestors at that
+//! time. Deleting them when they leave an identity's root would make the move of a directory unbounded work.
 
 use super::protection::Protected;
 use super::{handovers, placement, snapshots, trim};

@@ -1,4 +1,10 @@
 //! The fence of a mirror's target: only the session that has claimed it may change its tree (I24).
+//!
+//! A mirror's session can change nothing without a claim. So one that was displaced, or has expired, does no
+//! harm after a promotion.
+//!
+//! A mirror's changes ignore the immutable and append-only flags, but not Object Lock. They make no trash
+//! entries and raise no alert. For that reason only an admin may claim a directory that has files.
 
 use crate::access::parent_index;
 use crate::context::ApplyContext;

@@ -1,5 +1,8 @@
 //! The snapshots that mirrors keep at their source. They are the one change that a read-only identity may
 //! make, so their number is bounded, and no other active identity's can be deleted.
+//!
+//! When an admin deletes such a snapshot, its hold records that. A missing snapshot without that record means
+//! that the source has gone back in time, and the mirror stops.
 
 use crate::context::{ApplyContext, Caller};
 use crate::keys::{self, tag};

@@ -1,4 +1,4 @@
-//! Mirrors in the state machine: the claim and the row of a target. `docs/design/mirrors.md` has the design.
+//! Mirrors in the state machine: the claim and the row of a target. `docs/design/history.md` has the design.
 //!
 //! ```text
 //!   directory ──claim──▶ mirroring ──save──▶ promoting ──save──▶ promoted ──claim──▶ mirroring

@@ -9,6 +9,10 @@
 //!
 //! Entries sort by retention and then by age. The first entry of each retention is thus both its oldest and
 //! the next to expire.
+//!
+//! A directory's *tally* counts the names that each of its last listed removals has taken, except files that
+//! are younger than the removal. It is in the inode row, which an unlink writes anyway, and each entry has a
+//! copy. So it lasts as long as the directory's entry, or one entry of that removal from it.
 
 use crate::access::{former_roots, removed_paths, trash_viewer};
 use crate::context::ApplyContext;

@@ -1,8 +1,12 @@
 //! Object Lock: a file that nobody can change or remove until a date, or during a legal hold
-//! (`docs/design/object-lock.md`).
+//! (`docs/design/history.md`).
 //!
 //! A locked file has the immutable flag, which every operation and every client already obeys. The lock in
 //! its row keeps root from clearing that flag.
+//!
+//! The directories from the bucket down are *pinned*: they can be removed when empty, but not renamed. No job
+//! runs when a lock ends; a removal releases it. A file that is restored from a snapshot has no lock, and a
+//! restored backup has the locks of its time.
 
 pub(crate) mod charges;
 

@@ -1,5 +1,8 @@
 //! Pins the rows that common operations read and write, with the trash and the audit log on.
-//! `docs/PERFORMANCE.md` explains them.
+//!
+//! Each operation also stores its result and deletes an earlier one. The operations of one log entry share
+//! the rows of their parent, its usage counters, the chunk, the session, the cluster, the audit log and the
+//! trash index.
 
 use super::*;
 use mutation::Op;

@@ -2,7 +2,10 @@
 //!
 //! An *account* has the limits and the sum of its *charges*, one for each trash entry, version and snapshot.
 //! Its *queue* lists those that can give way, oldest first. `charges.rs` keeps these rows, and
-//! `ops/history/trim.rs` enforces the limits. `docs/design/space.md` has the design.
+//! `ops/history/trim.rs` enforces the limits. `docs/design/history.md` has the design.
+//!
+//! An allowance counts logical bytes, which a tenant can predict. Each item is charged to one account, or one
+//! tenant's history would displace its neighbours'.
 
 pub(crate) mod charges;
 pub(crate) mod keys;

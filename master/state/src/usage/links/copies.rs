@@ -5,6 +5,15 @@
 //! move needs no work here, and a quota that holds only one side subtracts nothing.
 //!
 //! A mark ends in the command that changes or removes either file.
+//!
+//! That command is refused if both do not fit, so each write to a marked file needs credit. Nothing is
+//! subtracted for a guest, so a hard link from outside can make a latest version count twice.
+//!
+//! The counters do not say which copy belongs to which original. A quota that holds the copy of one object
+//! and only the original of another counts the larger of them, and so can hold twice its limit. Removing such
+//! a half can then fail with EDQUOT. The other halves count where they are, so no user stores more than all
+//! its quotas allow. To tell the objects apart, a quota would need a counter for each, or a walk of each tree
+//! that moves.
 
 use crate::context::{ApplyContext, Caller};
 use crate::keys::{self, tag};

@@ -8,6 +8,12 @@
 //!
 //! An inode's *first name* is its first link in key order. What a name adds to the ledger depends on no path,
 //! so any tree moves with known totals. Only `guests.rs` depends on paths, and only on the quotas along them.
+//!
+//! Each name also adds a keyed hash of its inode to the directory's *balance*, and the first name subtracts
+//! those of the others. A tree with a balance of zero therefore has no outside links, and no guests.
+//!
+//! An exact count for every directory would make each rename of a linked tree search it. So only directories
+//! with quotas have one.
 
 pub(crate) mod copies;
 pub(crate) mod guests;

@@ -1,4 +1,7 @@
 //! Writes through the kernel's pages: the write-back of mappings, and writes through cached descriptors.
+//!
+//! FUSE does not pass on `RWF_APPEND` and `RWF_NOAPPEND`. The first writes at the size that the kernel knows,
+//! and the second has no effect.
 
 use super::File;
 use super::direct_io::failure::WriteReply;

@@ -7,7 +7,8 @@
 //!
 //! A buffer holds whole entries with their applied index, so after any crash the tables are the state as of
 //! one entry. A generation is loaded into `state-fjall-N.tmp` and renamed once it is synced. The highest N is
-//! the store. ADR 29 says why fjall's own database layer is not used.
+//! the store. fjall's own database layer is not used: any write error is final there, it truncates a damaged
+//! journal without an error, and an open snapshot keeps every later memtable.
 
 mod buffer;
 mod compaction;

@@ -1,6 +1,10 @@
 //! Scrubbing: verifies one table at a time.
 //!
 //! Nothing else reads a follower's cold rows. Their damage would show only when another master needs them.
+//!
+//! A master that finds damage stops at the next change, and its next start verifies all files. If they are
+//! intact, it continues. Otherwise it fetches the state from its peers; a single master refuses to start, and
+//! deletes nothing.
 
 use super::generation::Generation;
 use super::tree;

@@ -1,4 +1,7 @@
 //! Set-id programs beside asynchronous I/O, whose completions make the kernel discard a new mode.
+//!
+//! A file whose set-id bits or owner have changed cannot be executed (ETXTBSY) while it is open for direct
+//! I/O on this mount, and for 5 s afterwards.
 
 use crate::fuse::ops::files::File;
 use crate::fuse::state::MountState;
