@@ -1,4 +1,4 @@
-//! The codec of a chunk's objects, version 1 (docs/formats/forms.md).
+//! The codec of a chunk's objects, version 1 (docs/FORMATS.md).
 //!
 //! An object has up to eight blocks, each followed by its checksum. The checksum also covers the block's
 //! place, so an object under the wrong name is detected.

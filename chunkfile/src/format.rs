@@ -1,5 +1,5 @@
 //! Chunk file codec: header, records and footer. No other module knows the byte layout;
-//! `docs/formats/chunk.md` has the map.
+//! `docs/FORMATS.md` has the map.
 //!
 //! All numbers are little endian. Each record holds its own position in the file. So neither a misdirected
 //! write nor a chunk file stored as data *inside* a chunk can be mistaken for a record of this file.

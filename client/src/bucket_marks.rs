@@ -1,5 +1,5 @@
 //! The attributes by which the gateway, restores, transfers and mounts know an S3 bucket
-//! (docs/formats/gateway.md). The number in a name is its format's version.
+//! (docs/FORMATS.md). The number in a name is its format's version.
 //!
 //! Buckets that release 0.3.0 created lack `BUCKET_XATTR`. Unless a bucket has inherited a default ACL, its
 //! own equals mode 0711, or 0710 from that release.

@@ -1,4 +1,4 @@
-//! The crash table: what a new process must know to continue a crashed mount (`docs/formats/takeover.md`).
+//! The crash table: what a new process must know to continue a crashed mount (`docs/WIRE.md`).
 //!
 //! It is a file in memory, which lasts as long as a holder has its descriptor. Each change is one write within
 //! one page, so a kill never leaves half of one.

@@ -53,7 +53,7 @@ LABELS = {
     "source": "`chunkd`, or `short_circuit` for a read from a local daemon's file",
     "status": "`2xx`, `3xx`, `4xx` or `5xx`",
     "tier": "A tier's name",
-    "use": "What the bytes are [used for](../operations/space.md#what-the-space-is-used-for)",
+    "use": "What the bytes are [used for](../operations/quotas.md#what-the-space-is-used-for)",
     "version": "The release number",
 }
 

@@ -210,7 +210,7 @@ class Changes(unittest.TestCase):
         return set(changes.affected(list(paths), self.KNOWN))
 
     def test_a_page_of_the_manual_needs_its_check_and_the_scenarios_that_read_it(self):
-        self.assertEqual(self.affected("README.md", "docs/GLOSSARY.md") - {"install/three_machines"}, {"check/docs"})
+        self.assertEqual(self.affected("README.md", "docs/CONCEPTS.md") - {"install/three_machines"}, {"check/docs"})
         self.assertIn("monitoring/jobs", self.affected("docs/operations/monitor.md"))
 
     def test_a_crate_needs_its_own_unit_tests_and_seeds_if_it_is_simulated(self):

@@ -50,7 +50,7 @@ step "it comes back with replicas that nobody needs any more: they are deleted"
 start chunkd-2
 wait_for 60 is "[n['chunks'] for n in s['nodes'] if n['node'] == '$lost']" '[0]' || fail "it keeps them: $(dfs node ls)"
 
-# Byte 48 of a chunk file says whether it is sealed (docs/formats/chunk.md).
+# Byte 48 of a chunk file says whether it is sealed (docs/FORMATS.md).
 sealed() { while read -r file; do [[ $(od -An -tu1 -j48 -N1 "$file" | tr -d ' ') != 1 ]] || echo "$file"; done; }
 step "replicas that are missing after a restart are made anew, also of chunks that are still open"
 # Placement is random. Each of these files gets a chunk of its own, until chunkd-3 has enough.

@@ -45,7 +45,7 @@ right
 step "a chunk file of a later version is not read, and not taken for damage of the disk"
 down
 file=$(find "$C/chunks" -name '*.chunk' -size +100k | head -n 1)
-# Byte 8 of the header is the version (docs/formats/chunk.md); the checksum is made to fit, as a later program's would.
+# Byte 8 of the header is the version (docs/FORMATS.md); the checksum is made to fit, as a later program's would.
 python3 - "$file" <<'PY'
 import struct, sys
 def crc32c(data):

@@ -1,4 +1,7 @@
-"""Measures a large namespace, and fails if a figure misses its bound. docs/SCALE.md has the method."""
+"""Measures a large namespace, and fails if a figure misses its bound.
+
+The masters restore a backup that dfs-generate has written. Two clusters take turns, and a ratio is the median of the rounds' ratios.
+"""
 
 import argparse
 import os

@@ -1,4 +1,4 @@
-//! The files of automatic backups in the data directories (docs/formats/backups.md). The daemon does not
+//! The files of automatic backups in the data directories (docs/FORMATS.md). The daemon does not
 //! interpret their contents. Every function blocks.
 
 use crate::store::dirs::Dirs;

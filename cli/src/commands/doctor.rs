@@ -403,7 +403,7 @@ impl Report {
                     "master {} stores {} files in sled, and must rebuild them all after a power loss",
                     master.id, status.files
                 );
-                let fix = "set state_engine = \"fjall\" and restart it: see docs/operations/engine.md";
+                let fix = "set state_engine = \"fjall\" and restart it: see docs/operations/size.md";
                 self.warn("engines", &detail, fix);
             }
         }

@@ -4,6 +4,9 @@
 //! A command cannot change its parent, so each shell has a file, `cd/ID_SPACE/SESSION/SCOPE/PID-START`. It
 //! lists the shell's changes in order. A command takes the last one that precedes the start of its own branch
 //! of the process tree, so a later `dfs cd` moves no script that is already running.
+//!
+//! A `dfs cd` that is a whole stage of a pipeline, or the last command of a subshell, also moves the shell
+//! around it.
 
 mod processes;
 

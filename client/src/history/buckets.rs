@@ -3,6 +3,9 @@
 //! Lifecycle rules and a default retention hold only in the file that the gateway has stored them in, so that
 //! no copy expires objects, and no restore into a live bucket brings back a deleted rule. A restore that
 //! creates the bucket itself passes them on to the new file.
+//!
+//! A restore into a bucket that exists takes its objects back, with their ACLs. A bucket with settings keeps
+//! those, its own permissions, and its later versions other than `null`.
 
 use super::History;
 use super::clone::if_permitted;

@@ -1,4 +1,4 @@
-//! The records of a journal. `docs/formats/journal.md` describes the format. Never reuse a tag.
+//! The records of a journal. `docs/FORMATS.md` describes the format. Never reuse a tag.
 
 use bytes::Bytes;
 use dfs_proto::v1::{self, Attr, Cred, EarlierSession, Timestamp};

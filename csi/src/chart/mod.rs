@@ -1,4 +1,4 @@
-//! The Jobs of the Helm chart (`docs/operations/helm.md`). They run in a pod, beside the other programs.
+//! The Jobs of the Helm chart (`docs/operations/kubernetes.md`). They run in a pod, beside the other programs.
 
 pub mod api;
 mod certificate;

@@ -1,4 +1,4 @@
-//! What the driver stores in its directory (`docs/formats/kubernetes.md`).
+//! What the driver stores in its directory (`docs/FORMATS.md`).
 //!
 //! The trash is off for `credentials` and `deleting`, because a restored mark would delete its volume.
 

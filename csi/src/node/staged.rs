@@ -1,5 +1,5 @@
 //! The volumes that are staged on this node: a directory for each, which the plugin and the mounters share
-//! (`docs/formats/kubernetes.md`).
+//! (`docs/FORMATS.md`).
 //!
 //! A volume's directory is named by the hash of the staging path. It has the `Order` as `mount-1.json`, the
 //! mount's `credential`, `pid` and last `failure`, and the empty marks `credential.is-copy` and `refused`. A

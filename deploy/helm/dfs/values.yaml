@@ -1,4 +1,4 @@
-# docs/operations/helm.md explains the chart. Set either `cluster.enabled` or both Secrets of `existing`.
+# docs/operations/kubernetes.md explains the chart. Set either `cluster.enabled` or both Secrets of `existing`.
 
 # Built from deploy/Containerfile.
 image:

@@ -13,7 +13,7 @@ import { duration } from "./text.js";
 /** @type {Record<string, [string, string, string]>} a use's title, what frees it, and the manual's topic */
 const USES = {
   live: ["Live files", "Removing files", "maintain#reclaim-space"],
-  trash: ["Trash", "Expiry, or emptying it", "trash#empty"],
+  trash: ["Trash", "Expiry, or emptying it", "undo#empty-the-trash"],
   versions: ["Versions", "Keeping fewer", "undo"],
   snapshots: ["Snapshots", "Deleting snapshots", "undo"],
   backups: ["Held by explicit backups", "Releasing them", "backup#retention"],

@@ -68,6 +68,6 @@ export function disks({ disks: all }) {
       rows,
       "No chunk daemon has reported yet.",
     ),
-    h("p.faint", {}, manualLink("Add or replace a disk", "disks#add-a-disk")),
+    h("p.faint", {}, manualLink("Add or replace a disk", "maintain#add-a-disk")),
   );
 }

@@ -37,7 +37,7 @@ function view({ leader, leading, jobs }) {
       "p.faint",
       {},
       `Since ${leader} became the leader, ${duration(leading)} ago. `,
-      manualLink("What each job does", "jobs#the-jobs"),
+      manualLink("What each job does", "monitor#the-jobs"),
     ),
     card(
       "Errors",
@@ -47,7 +47,7 @@ function view({ leader, leading, jobs }) {
           "p.faint",
           {},
           "A job retries, and a success does not clear its error. ",
-          manualLink("Remedy", "jobs#read-the-list"),
+          manualLink("Remedy", "monitor#background-jobs"),
         ),
     ),
     card("Progress", table(["Job", "Figures"], progress, "")),

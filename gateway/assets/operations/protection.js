@@ -93,7 +93,7 @@ function mirrorState({ state, running, lagging, missing, error }) {
     running ? badge("good", "running") : badge("", "not running"),
     faults.map((fault) => fault && badge("bad", fault)),
     error,
-    faults.some(Boolean) && manualLink("Remedy", "mirror"),
+    faults.some(Boolean) && manualLink("Remedy", "backup#mirror-a-directory"),
   );
 }
 
@@ -111,7 +111,7 @@ function mirrorsView({ incoming, outgoing }) {
     held.snapshot,
     time(held.time),
     held.stalled
-      ? [badge("bad", "stalled"), " ", manualLink("Remedy", "mirror#run-it-continuously")]
+      ? [badge("bad", "stalled"), " ", manualLink("Remedy", "backup#run-it-continuously")]
       : badge("good", "recent"),
   ]);
 
@@ -132,7 +132,7 @@ function mirrorsView({ incoming, outgoing }) {
         "No folder is a mirror's source.",
       ),
     ),
-    h("p", {}, manualLink("How to set up or promote a mirror", "mirror")),
+    h("p", {}, manualLink("How to set up or promote a mirror", "backup#mirror-a-directory")),
   ];
 }
 

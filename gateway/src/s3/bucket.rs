@@ -1,4 +1,4 @@
-//! A bucket with its settings (docs/formats/gateway.md).
+//! A bucket with its settings (docs/FORMATS.md).
 //!
 //! The settings are an attribute of a hidden file in the bucket. Any writer of the bucket could change an
 //! attribute of the directory itself, and every upload would make a cached copy of it outdated.

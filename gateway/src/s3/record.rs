@@ -1,5 +1,5 @@
 //! The object record: what S3 stores beside a file's data, as JSON in an extended attribute
-//! (docs/formats/gateway.md).
+//! (docs/FORMATS.md).
 //!
 //! A mount changes a file without knowing of its record. Whatever describes the data is therefore stored with
 //! the file's size and modification time, and is ignored once they differ. Headers and tags stay.

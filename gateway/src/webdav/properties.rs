@@ -1,4 +1,4 @@
-//! Dead properties, as JSON in one extended attribute (docs/formats/gateway.md).
+//! Dead properties, as JSON in one extended attribute (docs/FORMATS.md).
 //!
 //! A dead property is an XML element that a client stores on a resource, and that means nothing to the
 //! server. Its namespace and name identify it; its prefix does not.

@@ -1,4 +1,4 @@
-//! Backups in a bucket (docs/formats/forms.md): the numbered parts of an encrypted backup file, and a
+//! Backups in a bucket (docs/FORMATS.md): the numbered parts of an encrypted backup file, and a
 //! manifest that is written last.
 
 use super::export::Export;

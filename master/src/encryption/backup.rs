@@ -1,4 +1,4 @@
-//! The codec of encrypted backups: a checkpoint in authenticated segments (docs/formats/encryption.md).
+//! The codec of encrypted backups: a checkpoint in authenticated segments (docs/FORMATS.md).
 //!
 //! ```text
 //! header    "dfsENCB1"  fingerprint of the wrapping key (8)  salt (32)

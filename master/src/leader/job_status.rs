@@ -38,7 +38,7 @@ enum Figure {
     Reading(Box<dyn Fn() -> Option<u64> + Send + Sync>),
 }
 
-/// The figures that show how far a job has come. `docs/operations/jobs.md` lists them.
+/// The figures that show how far a job has come. `docs/operations/monitor.md` lists them.
 #[derive(Default)]
 pub struct Progress(Vec<(&'static str, Figure)>);
 

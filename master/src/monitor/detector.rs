@@ -1,4 +1,4 @@
-//! Intrusion detection: the rules that turn audit records into alerts. No I/O. `docs/operations/audit.md`
+//! Intrusion detection: the rules that turn audit records into alerts. No I/O. `docs/operations/monitor.md`
 //! states them for operators.
 //!
 //! Appends do not count as a mass change. Nor does a file that `dfs snapshot restore` replaces.

@@ -1,4 +1,4 @@
-//! Encryption at rest: the format of file data in encrypted chunks (docs/formats/encryption.md).
+//! Encryption at rest: the format of file data in encrypted chunks (docs/FORMATS.md).
 //!
 //! ```text
 //!   envelope   |------- unit -------|------- unit -------|-- unit --|     only the last unit may be short

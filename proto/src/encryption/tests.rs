@@ -67,7 +67,7 @@ fn another_chunk_offset_or_salt_gives_another_key_stream() {
     }
 }
 
-/// The expected bytes come from Python's `cryptography` package and docs/formats/encryption.md.
+/// The expected bytes come from Python's `cryptography` package and docs/FORMATS.md.
 #[test]
 fn the_stored_format_is_fixed() {
     let hex: String = encrypted(&key(), 5, 100, b"secret").iter().map(|byte| format!("{byte:02x}")).collect();

@@ -1,4 +1,4 @@
-//! Automatic backups: the codecs of their names, manifests and signed requests (docs/formats/backups.md).
+//! Automatic backups: the codecs of their names, manifests and signed requests (docs/FORMATS.md).
 
 use crate::token::ClusterKey;
 use crate::v1::{

@@ -1,4 +1,4 @@
-//! Signed locators, and the access tokens that carry one (docs/formats/forms.md).
+//! Signed locators, and the access tokens that carry one (docs/WIRE.md).
 //!
 //! Tokens are opaque to clients, so a client that knows nothing of forms passes the locator on to the daemon
 //! that it reads from. A locator grants nothing: the inner token does. Its signature keeps a client from

@@ -128,7 +128,7 @@ def checkpoints(data):
 
 def chunk_is_sealed(path):
     with open(path, "rb") as file:
-        # The header's flag (docs/formats/chunk.md).
+        # The header's flag (docs/FORMATS.md).
         return file.read(64)[48] == 1
 
 

@@ -1,4 +1,4 @@
-"""Rewrites a journal's segments (docs/formats/journal.md)."""
+"""Rewrites a journal's segments (docs/FORMATS.md)."""
 
 import re
 import struct

@@ -1,4 +1,4 @@
-"""A stand-in for dfs-mount in a takeover, written from docs/formats/takeover.md.
+"""A stand-in for dfs-mount in a takeover, written from docs/WIRE.md.
 
 As a program, it is a new process that fails in the way that its first argument names.
 """

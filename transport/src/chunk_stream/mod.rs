@@ -1,5 +1,5 @@
 //! Read and append streams to a chunk daemon. They carry the messages of `chunk.proto` in a framing that is
-//! leaner than gRPC (docs/formats/chunk-stream.md): a payload is not copied into or out of its message, and
+//! leaner than gRPC (docs/WIRE.md): a payload is not copied into or out of its message, and
 //! the sending thread writes to the socket.
 
 mod frames;

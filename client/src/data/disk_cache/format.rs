@@ -1,4 +1,4 @@
-//! The disk cache's format (docs/formats/disk-cache.md): file names, index entries and checksums. No I/O.
+//! The disk cache's format (docs/FORMATS.md): file names, index entries and checksums. No I/O.
 
 use bytes::{Buf, BufMut};
 use dfs_proto::checksum::{crc32c, crc32c_append};

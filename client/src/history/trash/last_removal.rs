@@ -2,6 +2,10 @@
 //!
 //! A removal that followed a listing is known exactly by its mark. For names that were removed one by one, or
 //! without a mark, the times must tell. In doubt they restore a file too many rather than one too few.
+//!
+//! A series also ends at an earlier directory with the path of one that it has taken, and at an entry that
+//! was removed before all taken files were created. A `-journal` file without a mark counts as committed if
+//! it went before its database, and either just after its last write or a second before the next entry.
 
 use crate::history::exposure::Permissions;
 use crate::history::is_dir;

@@ -66,7 +66,7 @@ const fn remedy(concern: Concern) -> (&'static str, &'static str) {
             ("Correct master.toml, and restart that master.", "troubleshooting#dfs-status-shows-a-warning")
         }
         Concern::KeyFiles => {
-            ("Restore or replace the key while the master still runs.", "encrypt#replace-a-lost-wrapping-key")
+            ("Restore or replace the key while the master still runs.", "secure#replace-a-lost-wrapping-key")
         }
         Concern::DaemonDown => (
             "Start the daemon. If it is gone for good, remove it after the repair.",
@@ -83,16 +83,16 @@ const fn remedy(concern: Concern) -> (&'static str, &'static str) {
         Concern::FewHosts => {
             ("Add machines, or correct the host in chunkd.toml.", "maintain#add-a-chunk-daemon-or-a-disk")
         }
-        Concern::FailedDisk => ("Mount the disk, or replace it.", "disks#replace-a-failed-disk"),
-        Concern::DiskDrain => ("Add a disk to that daemon, or undrain this one.", "disks#remove-a-disk"),
+        Concern::FailedDisk => ("Mount the disk, or replace it.", "maintain#replace-a-failed-disk"),
+        Concern::DiskDrain => ("Add a disk to that daemon, or undrain this one.", "maintain#remove-a-disk"),
         Concern::Classes => {
-            ("Add disks of that class, or move data out of it.", "classes#when-a-class-is-full")
+            ("Add disks of that class, or move data out of it.", "storage#when-a-class-is-full")
         }
         Concern::DamagedReplicas => {
             ("Repair replaces them. If it recurs, check the disk.", "maintain#check-consistency")
         }
         Concern::UnderReplicated => {
-            ("Repair needs free space, and as many daemons as replicas.", "jobs#read-the-list")
+            ("Repair needs free space, and as many daemons as replicas.", "monitor#background-jobs")
         }
         Concern::UnknownChunks => {
             ("Once the restore is verified, run `dfs-master forget-newer`.", "recover#all-masters-are-lost")
@@ -102,7 +102,7 @@ const fn remedy(concern: Concern) -> (&'static str, &'static str) {
         }
         Concern::UnsealedChunks => ("Start the missing daemons, or free space.", "maintain#reclaim-space"),
         Concern::IncompleteScan => ("Wait until the new leader has examined all chunks.", "monitor#health"),
-        Concern::HostDependence => ("Spread the chunk daemons over more hosts.", "erasure#hosts"),
+        Concern::HostDependence => ("Spread the chunk daemons over more hosts.", "storage#hosts"),
         Concern::Maintenance => (
             "End the maintenance when the work is done, or if the daemon will not return.",
             "maintain#reboot-a-machine",
@@ -114,21 +114,25 @@ const fn remedy(concern: Concern) -> (&'static str, &'static str) {
             ("Free or add space. The page Capacity shows what uses it.", "maintain#reclaim-space")
         }
         Concern::Allowances => {
-            ("Delete snapshots or versions, or raise the allowance.", "space#history-allowances")
+            ("Delete snapshots or versions, or raise the allowance.", "quotas#history-allowances")
         }
         Concern::Tiers => {
             ("Check the daemon or the bucket that is named.", "troubleshooting#a-conversion-or-a-tier-fails")
         }
-        Concern::TierClaims => ("Find out whether the other cluster is still needed.", "drills"),
+        Concern::TierClaims => (
+            "Find out whether the other cluster is still needed.",
+            "backup#copies-of-a-cluster-that-share-a-tier",
+        ),
         Concern::Backups => ("Take a backup on the page Protection.", "backup#warnings"),
         Concern::Mirrors => (
             "The page Protection shows the mirror's error, and whether it runs.",
-            "mirror#run-it-continuously",
+            "backup#run-it-continuously",
         ),
         Concern::Clocks => ("Correct that machine's clock. Nothing needs a restart.", "monitor#clocks"),
-        Concern::Intrusion => {
-            ("Read in the audit log what happened, and then clear the alert.", "audit#responding-to-an-alert")
-        }
+        Concern::Intrusion => (
+            "Read in the audit log what happened, and then clear the alert.",
+            "monitor#responding-to-an-alert",
+        ),
         _ => ("Look the message up in the manual.", "troubleshooting#dfs-status-shows-a-warning"),
     }
 }

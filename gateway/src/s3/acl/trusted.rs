@@ -1,4 +1,4 @@
-//! The trusted record: what S3 has granted on a file, and where the file was then (docs/formats/gateway.md).
+//! The trusted record: what S3 has granted on a file, and where the file was then (docs/FORMATS.md).
 //!
 //! The gateway opens files for other users on the strength of it. Any writer of a file can change the object's
 //! record, so this is an attribute that only root can set.

@@ -9,7 +9,7 @@ use dfs_proto::tree::S3_XATTR;
 use std::io;
 
 const COUNTED_SINCE: u32 = 17;
-/// The key in an S3 record (`docs/formats/gateway.md`), and one of the same length that no gateway reads.
+/// The key in an S3 record (`docs/FORMATS.md`), and one of the same length that no gateway reads.
 const CONTENT_KEY: &[u8] = br#""content":{"#;
 const EXPIRED_KEY: &[u8] = br#""expired":{"#;
 

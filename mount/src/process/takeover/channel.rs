@@ -1,5 +1,5 @@
 //! The takeover codec: versioned frames, with file descriptors, over a Unix stream socket
-//! (`docs/formats/takeover.md`).
+//! (`docs/WIRE.md`).
 
 use bytes::Bytes;
 use dfs_proto::takeover::Frame;

@@ -1,4 +1,7 @@
 //! Sets attributes in the target, and lifts for a moment the flags and modes that forbid a change.
+//!
+//! A run that is killed may leave a flag lifted on a new file or, with `--unprotect`, on an old one. The next
+//! run restores it on all that the source has.
 
 use super::state::{Engine, Item, TargetDir};
 use crate::Result;

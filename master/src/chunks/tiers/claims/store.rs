@@ -1,4 +1,4 @@
-//! The codec of claims, version 1, and their objects (docs/formats/forms.md).
+//! The codec of claims, version 1, and their objects (docs/FORMATS.md).
 //!
 //! The bucket must show a completed write in the next read and listing.
 
