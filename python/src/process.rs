@@ -63,9 +63,9 @@ impl Process {
         }
 
         static HOOKS: Once = Once::new();
-        // SAFETY: Python never unloads an extension, so both functions last as long as the process.
         HOOKS.call_once(|| {
-            _ = unsafe { libc::pthread_atfork(Some(pause_for_fork), Some(resume_after_fork), None) }
+            // SAFETY: Python never unloads an extension, so both functions last as long as the process.
+            _ = unsafe { libc::pthread_atfork(Some(pause_for_fork), Some(resume_after_fork), None) };
         });
 
         let threads = Arc::new(AtomicUsize::new(0));
