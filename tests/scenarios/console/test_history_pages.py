@@ -2,6 +2,7 @@
 
 import io
 import os
+import pwd
 import re
 import zipfile
 from concurrent.futures import ThreadPoolExecutor
@@ -227,7 +228,7 @@ def test_a_user_copies_and_restores_from_a_snapshot_above_their_root(site, brows
 
     with open_page(browser, ann) as page:
         click(page, "Details")
-        expect(page.locator("[name=uid]")).to_have_value(site.json("stat", f"/{homes.name}/ann")[0]["user"])
+        expect(page.locator("[name=uid]")).to_have_value({user.pw_uid: user.pw_name for user in pwd.getpwall()}.get(1001, "1001"))
         submit(page, "Save", mode="0700")
         assert (homes / "ann").stat().st_mode == 0o40700
 
