@@ -364,7 +364,7 @@ fn symlinks_are_followed_on_request() {
     let w = World::new();
     let dir = w.make(&root(), ROOT, "d", Dir, 0o755).unwrap().ino;
     let file = w.make(&root(), dir, "f", File, 0o644).unwrap().ino;
-    let public = w.make(&root(), ROOT, "tmp", Dir, 0o1777).unwrap().ino;
+    let public = w.create(&root(), v1::Create { umask: 0, ..new(ROOT, "tmp", Dir, 0o1777) }).unwrap().ino;
     let link = |cred: &Cred, parent, name, target: &'static str| {
         w.create(cred, v1::Create { target: target.into(), ..new(parent, name, Symlink, 0o777) }).unwrap().ino
     };
