@@ -32,6 +32,7 @@ class RunQueue:
 
     def __init__(self) -> None:
         self.length = 0.0
+        self.limit = THREADS_MAX * (os.cpu_count() or 1)
         self.sampled_at = time.monotonic()
 
     def sample(self) -> None:
@@ -43,4 +44,4 @@ class RunQueue:
         self.length += THREADS_OF_PART
 
     def is_long(self) -> bool:
-        return self.length > THREADS_MAX * (os.cpu_count() or 1)
+        return self.length > self.limit
