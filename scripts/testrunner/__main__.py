@@ -11,9 +11,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from . import cargo, changes, checks, crates, loads, scenarios, scheduler, tools
+from . import cargo, changes, checks, crates, loads, scenarios, scheduler, sources, tools
 from .part import Counting, Outcome, Part, SetupError
-from .paths import ROOT
+from .paths import ROOT, SOURCE
 from .report import Report
 
 # Settings that would change what the gate tests, by the family that reads them.
@@ -103,7 +103,7 @@ def prepare(selected: list[str], report: Report, processors: int, *, full: bool)
     tests: list[Part] = []
     with timed(report, "build"):
         env |= scenarios.build_releases(chosen)
-        cargo.adopt()
+        sources.update_copy(ROOT, SOURCE)
         simulations = [name for name in selected if scenarios.family(name) == "sim"]
         if full and simulations:
             tests.append(simulator_part(simulations.pop(), cargo.build_optimised_simulator(), processors))

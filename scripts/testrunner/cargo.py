@@ -1,4 +1,4 @@
-"""Builds in a target directory that clones share, so that dependencies are compiled once."""
+"""Builds in a target directory that clones share, so that only what has changed is compiled."""
 
 import fcntl
 import json
@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import IO, Any
 
 from .part import SetupError
-from .paths import CACHE, ROOT, TARGET
+from .paths import CACHE, ROOT, SOURCE, TARGET
 
 # One profile and always the whole workspace: any other choice selects other features, and compiles the dependencies again.
 PROFILE = "checked"
@@ -23,7 +23,7 @@ PRODUCTS = ["--bins", "--lib"]
 BUILD_SECONDS = 3600
 LOCK_SECONDS = 2 * 3600
 # Huge pages for the compiler's allocator: page faults are expensive in a virtual machine.
-COMPILER_ENV = {"MALLOC_CONF": "thp:always,metadata_thp:always"}
+ENV = {"CARGO_TARGET_DIR": str(TARGET), "MALLOC_CONF": "thp:always,metadata_thp:always"}
 
 
 @dataclass
@@ -35,12 +35,11 @@ class TestBinary:
     package: Path
 
 
-def _cargo(*arguments: str, cwd: Path = ROOT, env: dict[str, str] | None = None) -> str:
+def _cargo(*arguments: str, cwd: Path = SOURCE, env: dict[str, str] | None = None) -> str:
     """Returns cargo's standard output. Its diagnostics go to the terminal."""
+    env = os.environ | ENV | (env or {})
     try:
-        done = subprocess.run(
-            ["cargo", *arguments], cwd=cwd, env=os.environ | (env or {}), stdout=subprocess.PIPE, text=True, timeout=BUILD_SECONDS, check=False
-        )
+        done = subprocess.run(["cargo", *arguments], cwd=cwd, env=env, stdout=subprocess.PIPE, text=True, timeout=BUILD_SECONDS, check=False)
     except (OSError, subprocess.TimeoutExpired) as error:
         raise SetupError(f"cargo {arguments[0]}: {error}") from error
     if done.returncode != 0:
@@ -49,9 +48,8 @@ def _cargo(*arguments: str, cwd: Path = ROOT, env: dict[str, str] | None = None)
 
 
 def lock_target() -> IO[str]:
-    """Reserves the target directory until the returned file is closed: another run would replace the programs under test."""
+    """Reserves the copy and the target directory until the returned file is closed: another run would replace the programs under test."""
     TARGET.mkdir(parents=True, exist_ok=True)
-    os.environ["CARGO_TARGET_DIR"] = str(TARGET)
     lock = (TARGET / "test.lock").open("w")
     for waited in range(LOCK_SECONDS):
         try:
@@ -63,23 +61,6 @@ def lock_target() -> IO[str]:
         else:
             return lock
     raise SetupError(f"another run has used {TARGET} for {LOCK_SECONDS} s")
-
-
-def adopt(clone: Path = ROOT) -> None:
-    """Removes what another clone has built of the project's own crates.
-
-    Cargo names their artifacts by the path inside the workspace and compares modification times, so it would take the newer build of
-    another clone for that of this one.
-    """
-    stamp = TARGET / "built-from"
-    # A file that no change touches tells a new clone at the same path.
-    identity = f"{clone} {(clone / 'LICENSE').stat().st_ctime_ns}\n"
-    if stamp.exists() and stamp.read_text() == identity:
-        return
-    for profile in (PROFILE, "release"):
-        _cargo("clean", "-q", "--locked", "--workspace", "--profile", profile, cwd=clone)
-    shutil.rmtree(TARGET / "doc", ignore_errors=True)
-    stamp.write_text(identity)
 
 
 def build_tests() -> list[TestBinary]:
@@ -100,23 +81,23 @@ def build_optimised_simulator() -> list[TestBinary]:
 
 
 def _build_tests(*targets: str) -> list[TestBinary]:
-    env = COMPILER_ENV | {"RUSTC_WORKSPACE_WRAPPER": str(Path(__file__).with_name("rustc-wrapper.sh"))}
+    env = {"RUSTC_WORKSPACE_WRAPPER": str(SOURCE / "scripts/testrunner/rustc-wrapper.sh")}
     output = _cargo("build", "-q", *WORKSPACE, *targets, "--message-format=json-render-diagnostics", env=env)
     messages: list[dict[str, Any]] = [json.loads(line) for line in output.splitlines()]
     binaries = []
     for message in messages:
         if message["reason"] == "compiler-artifact" and message["profile"]["test"]:
-            package, target = Path(message["manifest_path"]).parent, message["target"]
-            folder = str(package.relative_to(ROOT))
+            target = message["target"]
+            folder = str(Path(message["manifest_path"]).parent.relative_to(SOURCE))
             name = folder if target["kind"] == ["lib"] else f"{folder}/{target['name']}"
-            binaries.append(TestBinary(name, Path(message["executable"]), package))
+            binaries.append(TestBinary(name, Path(message["executable"]), ROOT / folder))
     return sorted(binaries, key=lambda binary: binary.name)
 
 
-def build_release(clone: Path = ROOT) -> Path:
-    """Builds the programs as scripts/quickstart does, and the Python library if the clone has one. Returns their directory."""
-    _cargo("build", "-q", "--locked", "--release", "--workspace", *PRODUCTS, cwd=clone)
-    return TARGET / "release"
+def build_release(source: Path = SOURCE, target: Path = TARGET) -> Path:
+    """Builds the programs as scripts/quickstart does, and the Python library if the source has one. Returns their directory."""
+    _cargo("build", "-q", "--locked", "--release", "--workspace", *PRODUCTS, "--target-dir", str(target), cwd=source)
+    return target / "release"
 
 
 def released_programs(commit: str) -> Path:
@@ -133,8 +114,7 @@ def released_programs(commit: str) -> Path:
         export = ["bash", "-o", "pipefail", "-c", 'git archive "$0" | tar -xm -C "$1"', commit, str(source)]
         if subprocess.run(export, cwd=ROOT, timeout=BUILD_SECONDS, check=False).returncode != 0:
             raise SetupError(f"this clone lacks commit {commit}: run git fetch --unshallow")
-        adopt(source)
-        release = build_release(source)
+        release = build_release(source, Path(work, "target"))
         for name in PROGRAMS:
             shutil.copy(release / name, built)
         built.rename(programs)

@@ -2,12 +2,11 @@
 
 import os
 import re
-import subprocess
 from pathlib import Path
 
-from . import arm64, cargo, tools
-from .part import Part, SetupError
-from .paths import CACHE, ROOT
+from . import arm64, cargo, sources, tools
+from .part import Part
+from .paths import CACHE, ROOT, SOURCE
 
 EXEMPT = Path(__file__).with_name("lint-exempt.txt")
 FORMATTERS = ["format", "buf", "prettier"]
@@ -28,13 +27,9 @@ def language(path: Path) -> str | None:
 
 
 def linted(wanted: str) -> list[str]:
-    """The files of a language that are not exempt, including those that are not committed yet."""
-    listing = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
-    listed = subprocess.run(listing, cwd=ROOT, capture_output=True, text=True, timeout=60, check=False)
-    if listed.returncode != 0:
-        raise SetupError(f"git ls-files: {listed.stderr.strip()}")
-    names = set(listed.stdout.split("\0")) - set(EXEMPT.read_text().splitlines())
-    return sorted(name for name in names if (ROOT / name).is_file() and language(ROOT / name) == wanted)
+    """The files of a language that are not exempt."""
+    names = sources.files_of(ROOT) - set(EXEMPT.read_text().splitlines())
+    return sorted(name for name in names if language(ROOT / name) == wanted)
 
 
 def part(check: str, processors: int) -> Part:
@@ -99,6 +94,7 @@ def part(check: str, processors: int) -> Part:
         timeout=3600 if compiles else 600,
         load=processors / 2 if compiles else 0.5,
         background=compiles,
-        env=env | cargo.COMPILER_ENV if compiles else env,
+        env=env | cargo.ENV if compiles else env,
+        cwd=SOURCE if compiles else ROOT,
         unavailable=tools.missing(program or command[0]),
     )

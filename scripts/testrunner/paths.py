@@ -5,4 +5,6 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "dfs"
-TARGET = ROOT / (os.environ.get("CARGO_TARGET_DIR") or CACHE / "target")
+# Cargo builds this copy of the clone, and nothing else, in this target directory.
+SOURCE = CACHE / "source"
+TARGET = CACHE / "target"

@@ -3,6 +3,8 @@
 import contextlib
 import io
 import os
+import shutil
+import subprocess
 import tempfile
 import time
 import unittest
@@ -10,7 +12,7 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from unittest import mock
 
-from testrunner import changes, checks, crates, loads, scenarios, scheduler
+from testrunner import changes, checks, crates, loads, scenarios, scheduler, sources
 from testrunner.__main__ import choose, known_parts, select
 from testrunner.part import Counting, Outcome, Part, SetupError
 from testrunner.paths import ROOT
@@ -200,6 +202,40 @@ class Timings(unittest.TestCase):
             self.assertEqual(loads.read(path).keys(), {"passes", "fails", "gone"})
             loads.record(outcomes, path, is_whole_gate=True)
             self.assertEqual(loads.read(path), {"passes": loads.Timing(4, 2), "fails": loads.Timing(30, 3)})
+
+
+class Sources(unittest.TestCase):
+    def setUp(self):
+        self.work = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.copy = self.work / "copy"
+
+    def update_from(self, files):
+        """From a new clone with old files. Returns the contents of the copy, and the names that cargo takes for changed."""
+        clone = self.work / "clone"
+        shutil.rmtree(clone, ignore_errors=True)
+        subprocess.run(["git", "init", "-q", clone], check=True)
+        for name, text in files.items():
+            (clone / name).parent.mkdir(exist_ok=True)
+            (clone / name).write_text(text)
+            os.utime(clone / name, (1, 1))
+
+        built = 1000
+        for path in self.copy.rglob("*"):
+            os.utime(path, (built, built))
+        sources.update_copy(clone, self.copy)
+
+        copied = {str(path.relative_to(self.copy)): path for path in self.copy.rglob("*") if path.is_file()}
+        return {name: path.read_text() for name, path in copied.items()}, {name for name, path in copied.items() if path.stat().st_mtime > built}
+
+    def test_only_other_contents_are_newer_than_the_last_build(self):
+        self.update_from({"same": "1", "src/changed": "1"})
+        files = {"same": "1", "src/changed": "2", "new": "3"}
+        self.assertEqual(self.update_from(files), (files, {"src/changed", "new"}))
+
+    def test_the_copy_has_no_removed_or_ignored_file(self):
+        self.update_from({"gone": "", "directory/file": "", "file": ""})
+        files = {".gitignore": "ignored", "directory": "", "file/inside": ""}
+        self.assertEqual(self.update_from(files | {"ignored": ""})[0], files)
 
 
 class Changes(unittest.TestCase):
