@@ -89,7 +89,7 @@ refused 2 'not empty' "${RESTORE[@]}" "$WORK/backup"
 before=$(files)
 up
 sha256sum --quiet -c "$WORK/sums.before" || fail "a file of before the backup is lost"
-wait_for 90 is "$whole" || fail "not whole: $(dfs status)"
+wait_gently 90 is "$whole" || fail "not whole: $(dfs status)"
 sha256sum --quiet -c "$WORK/sums.before" || fail "a file of before the backup was lost by repair"
 wait_for 60 clean --deep || { cat "$WORK/fsck"; fail "fsck found something"; }
 sed 's/^/  /' "$WORK/fsck"
@@ -149,7 +149,7 @@ step "what was made after the backup is kept until it is given up"
 is 'any("does not know" in w for w in s["warnings"])' || fail "nothing unknown: $(dfs status)"
 dfs-master forget-newer --config "$CONF" || fail "forget-newer"
 known() { is 'any("does not know" in w for w in s["warnings"])' False; }
-wait_for 60 known || fail "still unknown: $(dfs status)"
+wait_gently 60 known || fail "still unknown: $(dfs status)"
 fewer() { (($(files) < before)); }
 wait_for 60 fewer || fail "$(files) chunk files are there, $before were before"
 down

@@ -94,6 +94,17 @@ wait_for() { # SECONDS COMMAND…
     done
 }
 
+# Like wait_for, for a condition that is costly to test and stays true once it holds. The pauses grow from 0.1 to 0.9 s.
+wait_gently() { # SECONDS COMMAND…
+    local deadline=$((SECONDS + $1)) tenths=0
+    shift
+    until "$@"; do
+        ((SECONDS < deadline)) || return 1
+        tenths=$((tenths < 9 ? tenths + 1 : 9))
+        sleep "0.$tenths"
+    done
+}
+
 # A port that nobody uses, and that no outgoing connection takes before it is listened on: the kernel gives these higher ones.
 free_port() {
     python3 -c '

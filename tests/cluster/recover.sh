@@ -44,7 +44,7 @@ dfs-master recover --config "$CONF" --others-are-lost || fail "not recovered"
 up
 is '[m["id"] for m in s["masters"]]' "[$survivor]" || fail "not a group of one: $(dfs status)"
 sha256sum --quiet -c "$WORK/sums" || fail "a file is lost"
-wait_for 90 is "$whole" || fail "not whole: $(dfs status)"
+wait_gently 90 is "$whole" || fail "not whole: $(dfs status)"
 wait_for 60 clean || { cat "$WORK/fsck"; fail "fsck found something"; }
 : >"$WORK/sums.after"
 python3 "$WRITER" "$MNT/w" 2 >"$WORK/sums.after" 2>"$WORK/writer" &

@@ -41,14 +41,14 @@ lost=$(node chunkd-2)
 refused 1 'is not dead: stop it first' dfs node remove "${KEY[@]}" "$lost"
 crash chunkd-2
 begin=$SECONDS
-wait_for 60 removed "$lost" || { cat "$WORK/remove.err"; fail "its replicas were not made up for"; }
+wait_gently 60 removed "$lost" || { cat "$WORK/remove.err"; fail "its replicas were not made up for"; }
 echo "  $((SECONDS - begin)) s after the kill, $(status '"%d MiB copied" % (s["repair"]["copied_bytes"] >> 20)')"
 wait_for 30 is "$whole" || fail "not whole: $(dfs status)"
 right || fail "a file changed"
 
 step "it comes back with replicas that nobody needs any more: they are deleted"
 start chunkd-2
-wait_for 60 is "[n['chunks'] for n in s['nodes'] if n['node'] == '$lost']" '[0]' || fail "it keeps them: $(dfs node ls)"
+wait_gently 60 is "[n['chunks'] for n in s['nodes'] if n['node'] == '$lost']" '[0]' || fail "it keeps them: $(dfs node ls)"
 
 # Byte 48 of a chunk file says whether it is sealed (docs/FORMATS.md).
 sealed() { while read -r file; do [[ $(od -An -tu1 -j48 -N1 "$file" | tr -d ' ') != 1 ]] || echo "$file"; done; }

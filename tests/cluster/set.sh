@@ -45,7 +45,7 @@ replicas() { python3 "$WORK/replicas.py" "$HOME_DIR" "$MNT" "$@" 2>&1; }
 has() { replicas "$@" >"$WORK/bad"; }
 becomes() { # PATH NUMBER
     local begin=$SECONDS
-    wait_for 180 has "$1" "$2" || fail "$1 has not $2 replicas: $(cat "$WORK/bad"); $(dfs status)"
+    wait_gently 180 has "$1" "$2" || fail "$1 has not $2 replicas: $(cat "$WORK/bad"); $(dfs status)"
     wait_for 30 is 's["reviews"]' 0 || fail "$(status 's["reviews"]') files are still looked at"
     echo "  $2 replicas of $1 after $((SECONDS - begin)) s"
 }
@@ -124,7 +124,7 @@ wait_for 60 told || fail "the master has always looked at every file at once"
 crash master-1
 up
 some() { between=$(replicas /tree) && [[ $between == *5 ]]; }
-wait_for 120 some || fail "nothing has 5 replicas: $(dfs status)"
+wait_gently 120 some || fail "nothing has 5 replicas: $(dfs status)"
 crash master-1
 [[ $between == [234]" 5" ]] || fail "the fewest and the most replicas of a chunk are $between: this is not the middle of it"
 sed -i '/^repair_bandwidth/d' "$HOME_DIR/conf/master-1.toml"

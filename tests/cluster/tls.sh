@@ -18,7 +18,7 @@ replica=$(cd "$HOME_DIR/data" && find chunkd-* -name '*.chunk' -size +1M -print 
 crash "${replica%%/*}"
 cmp "$WORK/data" "$MNT/one" || fail "not what was written"
 whole() { dfs status --json | python3 -c 'import json, sys; s = json.load(sys.stdin); sys.exit(s["repair"]["copied"] == 0 or s["under_replicated"] + s["waiting_seal"] + s["repair"]["waiting"] + s["repair"]["copying"] > 0)' 2>/dev/null; }
-wait_for 60 whole || fail "chunks are not copied from daemon to daemon"
+wait_gently 60 whole || fail "chunks are not copied from daemon to daemon"
 dfs cat /two | cmp - "$WORK/data" || fail "not what was written"
 
 step "strangers"
