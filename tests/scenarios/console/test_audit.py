@@ -10,7 +10,7 @@ import pytest
 from playwright.sync_api import expect
 
 from harness.basics import MIB
-from harness.calls import write_synced
+from harness.calls import sync, write_synced
 from scenarios.gateway.site import HOSTILE, Bucket, User, request
 
 from .access import ask, share
@@ -50,6 +50,7 @@ def test_a_search_by_path_follows_renames_and_finds_links(admin, user, home):
     ask(user, "POST", "withdraw-link", id=share(user, "/draft")["id"])
     (home / "draft").rename(home / "report")
     (home / "twin").hardlink_to(home / "report")
+    sync(home)
 
     draft, twin = f"/{home.name}/draft", f"/{home.name}/twin"
     expected = [("create", draft), ("write", draft), ("admin", draft), ("admin", draft), ("rename", draft), ("link", twin)]
@@ -93,6 +94,7 @@ def test_a_reserved_name_hides_no_change(admin, home, name):
     before = newest(admin)
     write_synced(home / name, b"text")
     os.link(home / name, home / "decoy")
+    sync(home)
 
     assert ("create", f"/{home.name}/{name}") in events(admin, before)
     assert events(admin, before) == events(admin, before, raw=True)
@@ -101,6 +103,7 @@ def test_a_reserved_name_hides_no_change(admin, home, name):
 def test_pages_stay_while_the_log_grows(admin, home):
     for number in range(7):
         (home / str(number)).mkdir()
+    sync(home)
     filters = {"below": f"/{home.name}", "op": "mkdir"}
     whole = search(admin, **filters)["records"]
 
@@ -108,6 +111,7 @@ def test_pages_stay_while_the_log_grows(admin, home):
     while pages[-1]["older"]:
         (home / f"later-{len(pages)}").mkdir()
         pages.append(search(admin, **filters, limit=3, cursor=pages[-1]["older"]))
+    sync(home)
 
     assert [event for page in pages for event in page["records"]] == whole
     assert [(page["offset"], page["total"]) for page in pages] == [(0, 8), (3, 8), (6, 8)]
@@ -139,6 +143,7 @@ def test_the_page_turns_and_exports_text(site, home, page):
     site.dfs("snapshot", "create", f"/{home.name}", "=1+1")
     for name in [*map(str, range(55)), 'é",\n=1', HOSTILE]:
         (home / name).mkdir()
+    sync(home)
 
     go(page, "Audit")
     page.get_by_label("Path").fill(f"/{home.name}")

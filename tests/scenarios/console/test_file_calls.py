@@ -74,6 +74,11 @@ def test_a_refused_upload_or_policy_changes_nothing(site, home, user):
     assert "too long" in refusal(user, "PUT", "content", path="/new/" + "x" * 256)
     assert tree(home) == []
 
+    def counted_files():
+        return ok(user, "GET", "storage", path="/")["quotas"][0]["counted_files"]
+
+    # The file of a refused upload has no name, and is freed in the background.
+    wait_for("the quota counts no file", lambda: counted_files() == 0)
     before = ok(user, "GET", "storage", path="/")
     for wrong in ({"replicas": 99}, {"versions": 9999}, {"trash": "9999d"}):
         policy = {"replicas": 2, "versions": 2, "trash": "1h"} | wrong

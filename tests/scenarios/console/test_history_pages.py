@@ -190,6 +190,8 @@ def test_the_page_shows_progress_and_ignores_a_second_click(home, user, own):
     expect(progress).to_have_count(0)
 
     go(own, "Trash")
+    # A page that has seen an earlier action end redraws itself, and could replace the button between the clicks.
+    own.reload()
     restore = row(own, "/newer").get_by_role("button", name="Restore", exact=True)
     restore.click()
     restore.click()
@@ -255,7 +257,7 @@ def test_a_user_copies_and_restores_from_a_snapshot_above_their_root(site, brows
         go(page, "Files")
         click(page, "Snapshots")
         click(row(page, "nightly"), "Restore")
-        submit(page, "Restore")
+        click(page.get_by_role("dialog").last, "Restore")
         expect(page.get_by_text("Restored.")).to_be_visible()
         assert notes.read_text() == "work/ann.txt"
 

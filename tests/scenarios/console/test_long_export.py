@@ -7,6 +7,7 @@ import os
 
 import pytest
 
+from harness.calls import sync
 from scenarios.gateway.site import connect
 
 
@@ -16,6 +17,7 @@ def test_an_export_fails_with_its_leader(site, admin, home):
     deep.mkdir(parents=True)
     for number in range(12_000):
         (deep / str(number)).mkdir()
+    sync(home)
     assert json.loads(admin.api("GET", "audit", below=f"/{home.name}", op="mkdir").data)["total"] == 12_016
 
     with contextlib.closing(connect(os.environ["DFS_CONSOLE_URL"])) as connection:

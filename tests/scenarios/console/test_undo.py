@@ -10,7 +10,7 @@ from harness.basics import MIB, run, wait_for
 from harness.calls import write_synced
 from scenarios.gateway.site import User
 
-from .browser import choose, click, inspect, open_page, row, submit
+from .browser import choose, click, inspect, open_page, row
 from .trees import ok, plant, refusal, tree
 
 GAPS = {
@@ -38,7 +38,8 @@ def test_a_delete_promises_no_undo_that_would_lack_files(site, home, own, gap):
         click(row(own, "work"), "Delete")
         expect(own.get_by_role("dialog")).to_contain_text(GAPS[gap])
         expect(own.get_by_role("dialog")).not_to_contain_text("The trash keeps")
-        submit(own, "Delete")
+        # The notice may be gone by the time that the page is drawn again.
+        click(own.get_by_role("dialog"), "Delete")
         expect(own.get_by_text("Your trash does not keep all of it")).to_be_visible()
         expect(own.get_by_role("button", name="Undo")).to_have_count(0)
     finally:

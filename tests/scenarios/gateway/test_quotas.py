@@ -121,11 +121,17 @@ def test_a_refusal_names_the_quota(site, ann):
     site.dfs("quota", "set", f"/{bucket.name}", "--bytes", "1000", "--files", "1")
     refusal = f"the quota of 1000 bytes on /{bucket.name} has 1000 bytes left"
 
+    def wait_for_room():
+        """The file of a refused upload has no name, and is freed in the background."""
+        wait_for("no file counts", lambda: site.json("quota", "ls", f"/{bucket.name}")[0]["counted_files"] == 0)
+
     with pytest.raises(ClientError, match=refusal):
         bucket.write("key", bytes(2000))
+    wait_for_room()
     assert refusal in ann.dav("PUT", f"/{bucket.name}/key", bytes(2000)).data.decode()
 
-    wait_for("there is room for a file", lambda: ann.dav("PUT", f"/{bucket.name}/key", b"").status == 201)
+    wait_for_room()
+    assert ann.dav("PUT", f"/{bucket.name}/key", b"").status == 201
     assert f"on /{bucket.name} has 0 files left" in ann.dav("MKCOL", f"/{bucket.name}/dir").data.decode()
 
 

@@ -9,6 +9,7 @@ import sys
 import pytest
 
 from harness.basics import UNPRIVILEGED, run
+from harness.calls import sync, write_synced
 from harness.loopback import Cluster
 
 FILES = ["a", "b", "c", "sub/d", "sub/e", "sub/1/2/3/4/5/6/deep"]
@@ -67,7 +68,8 @@ def listed(cluster, *arguments, key="path"):
         "rm -r app/*; rmdir app",
         "for name in app/*; do rm -r $name; done",
         "find app -delete",
-        "find app -type f | xargs -n 2 rm",
+        # A restore waits for the buffered removals of its top directory, and these can end in a deeper one.
+        "find app -type f | xargs -n 2 rm; sync .",
         "mv app other; mv other app; rm -r app",
         pytest.param("mkdir none; rsync -r --delete none/ app", marks=pytest.mark.needs("rsync")),
         pytest.param("git init -q --template= .; git clean -fdq", marks=pytest.mark.needs("git")),
@@ -88,6 +90,7 @@ def test_a_tree_is_one_entry_and_keeps_its_time(cluster, app, remover):
         cluster.dfs("rm", "-r", "/app")
     else:
         shutil.rmtree(app)
+        sync(app.parent)
     assert listed(cluster, "--trees") == ["/app/earlier", "/app/sub/earlier", "/app"]
 
     cluster.dfs("trash", "restore", "/app")
@@ -210,6 +213,7 @@ def test_a_tree_that_was_removed_twice_has_two_states(cluster, app):
     for name in ("first", "second", "third"):
         create(app, [name])
         shutil.rmtree(app)
+    sync(app.parent)
 
     first, _, _ = listed(cluster, "--trees", key="id")
     cluster.dfs("trash", "restore", "/app", "--tree", first, "--to", "/old")
@@ -286,7 +290,7 @@ def test_a_user_restores_the_settings_that_root_had_made(cluster, app):
     cluster.dfs("quota", "set", "/app/own", "--user", 7, "--bytes", "1GiB")
 
     def settings():
-        (app / "own/a").write_text("x")
+        write_synced(app / "own/a", b"x")
         commands = ["quota ls", "du /app/own", "versions ls /app/own/a"]
         return [cluster.json(*command.split()) for command in commands]
 

@@ -246,6 +246,7 @@ def test_removed_files_come_back_for_their_owners_and_overwrite_nothing(cluster,
     populate(a / "tree")
     before = describe(a / "tree", "ctime", "mtime")
     shutil.rmtree(a / "tree")
+    sync(a)
     # Only root's group could search `deep`.
     assert cluster.trash("/work", **UNPRIVILEGED) == []
     assert cluster.trash("/work", **UNPRIVILEGED | {"group": 0}) == ["/work/tree/sub/deep/small"]
@@ -403,7 +404,8 @@ def test_the_trash_counts_as_free_space_and_gives_way_oldest_first(cluster, a):
     (a / "newest").unlink()
     with open(a / "large", "wb") as file:
         file.writelines([os.urandom(MIB)] * 120)
-    assert cluster.trash("/work") == ["/work/newest"]
+    # The mount may still buffer the data that needs the room.
+    cluster.wait_for("only the newest entry is left", lambda: cluster.trash("/work") == ["/work/newest"])
 
 
 def test_everything_survives_a_failover_and_a_restore(cluster, a, b):
