@@ -6,7 +6,7 @@ import shutil
 import threading
 
 from harness.basics import size
-from harness.calls import write_synced
+from harness.calls import sync, write_synced
 
 from .audited import identity, populate, reconfigure, records
 
@@ -51,6 +51,7 @@ def test_a_search_by_path_follows_renames_and_hard_links(cluster, top):
     (top / "drafts/f0").rename(top / "drafts/report")
     (top / "drafts").rename(top / "final")
     (top / "link").hardlink_to(top / "final/report")
+    sync(top)
     history = ["create /work/drafts/f0", "write /work/drafts/f0", "rename /work/drafts/f0", "rename /work/drafts", "link /work/link"]
     assert found("/work/final/report") == found("/work/drafts/report") == history
     assert set(history) - {"rename /work/drafts"} == set(found("/work/link"))

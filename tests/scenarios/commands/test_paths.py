@@ -5,6 +5,7 @@ import os
 import pytest
 
 from harness.basics import detach, run
+from harness.calls import sync
 from scenarios.mirror.pair import start_sites
 
 
@@ -201,6 +202,7 @@ def test_a_path_of_both_the_shells_mount_and_the_trash_is_refused(cluster, top, 
 
     for removed in (twin / "old", twin):
         removed.rmdir()
+        sync(top)
         cluster.refused(2, "is ambiguous", "trash", "empty", top / "old", cwd=top)
 
     dfs("trash", "empty", top / "old")

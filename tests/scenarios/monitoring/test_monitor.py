@@ -150,6 +150,12 @@ def test_top_names_the_busy_client_and_its_directory(cluster):
             f"the screen shows {pattern}", lambda: re.search(pattern, tmux("capture-pane", "-p"))
         )
 
+    def report_with_work():
+        """The worker or its mount can stall for a whole interval."""
+        report = cluster.json("top")
+        has_renamed = any(row["cause"] == "operation" for row in report["waits"])
+        return has_renamed and report["total"]["written_bytes_per_second"] and report
+
     tmux(
         "new-session",
         "-d",
@@ -164,7 +170,7 @@ def test_top_names_the_busy_client_and_its_directory(cluster):
     )
     try:
         shows(r"CLIENT\n.* busy \((.*\n)+.*DIRECTORY\n.*/hot\\u\{1b\}(.*\n)+.*127.0.0.1:7203")
-        report = cluster.json("top")
+        report = cluster.wait_for("a report has a write and a rename", report_with_work)
         first = report["clients"][0]
         assert first["client"] == "busy", report
         assert first["written_bytes_per_second"] > 0, report

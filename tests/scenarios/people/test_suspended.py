@@ -27,6 +27,8 @@ def test_a_watch_goes_on_after_its_certificate_has_expired(sandbox):
 
     # Only the command itself loads the library, whose shared memory belongs to one user.
     faked = [f"{name}={value}" for name, value in fake_clock(clock).items()]
+    # With its cache, the command would still see the old time after a short pause.
+    faked.append("FAKETIME_NO_CACHE=1")
     as_ann = ["setpriv", f"--reuid={ANN}", f"--regid={ANN}", "--clear-groups", "env", "-i", f"PATH={os.environ['PATH']}"]
     command = [*as_ann, "XDG_CONFIG_HOME=/nowhere", *faked, sandbox.public_programs() / "dfs", "watch", top]
 

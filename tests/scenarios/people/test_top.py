@@ -21,6 +21,16 @@ def measure(lab, *options):
     return lab.json("top", "--interval", "1s", *options)
 
 
+def measure_work(lab, directories, *options):
+    """The first report with writes in each of the directories. A worker or a mount can stall for a whole interval."""
+
+    def complete_report():
+        report = measure(lab, *options)
+        return directories <= {row["path"] for row in report["directories"] if row["written_bytes_per_second"]} and report
+
+    return lab.wait_for(f"top shows writes in {directories}", complete_report)
+
+
 def uids(report):
     return {user["uid"] for user in report["users"]}
 
@@ -37,20 +47,22 @@ def test_work_counts_for_its_user_and_each_sees_its_own(sandbox):
     work(lab, "ben", BEN, lab.top / "home/ben/a/b")
     work(lab, "guest", nobody, machine / "job/out")
 
-    report = measure(lab)
+    # This comes first: until the leader has seen a user's call, it charges a mount's own requests to root.
+    tops = {"/home/ann", "/home/ben", "/tenant/job"}
+    assert paths(measure_work(lab, tops, "--depth", 2)) - {"/", "/home", "/tenant"} == tops
+
+    report = measure_work(lab, {"/home/ann/a/b", "/home/ben/a/b", "/tenant/job/out"})
     assert uids(report) == {ANN, BEN, nobody}, report["users"]
     assert all(user["written_bytes_per_second"] for user in report["users"])
-    assert {"/home/ann/a/b", "/home/ben/a/b", "/tenant/job/out"} <= paths(report)
-    assert paths(measure(lab, "--depth", 2)) - {"/", "/home", "/tenant"} == {"/home/ann", "/home/ben", "/tenant/job"}
-    assert " nobody\n" in lab.dfs("top", "--interval", "1s").stdout
+    lab.wait_for("top names the guest", lambda: " nobody\n" in lab.dfs("top", "--interval", "1s").stdout)
 
-    own = measure(lab, *lab.ann)
+    own = measure_work(lab, {"/home/ann/a/b"}, *lab.ann)
     assert uids(own) == {ANN}
-    assert "/home/ann/a/b" in paths(own) and not [path for path in paths(own) if "ben" in path or "tenant" in path]
+    assert not [path for path in paths(own) if "ben" in path or "tenant" in path]
     assert own["nodes"] == own["waits"] == []
     assert own["total"]["operations_per_second"] == own["users"][0]["operations_per_second"]
 
-    confined = measure(lab, *lab.tenant, "--depth", 1)
+    confined = measure_work(lab, {"/job"}, *lab.tenant, "--depth", 1)
     assert uids(confined) == {nobody}
     assert paths(confined) - {"/"} == {"/job"}
     assert {client["identity"] for client in confined["clients"] + confined["waits"]} == {"tenant"}

@@ -11,7 +11,7 @@ import time
 
 import pytest
 
-from harness.basics import PATIENCE, size, wait_for
+from harness.basics import PATIENCE, size, thread_states, wait_for
 from scenarios.audit.audited import reconfigure
 
 from .lab import ANN, BEN, Lab, shell
@@ -108,7 +108,7 @@ def test_each_sees_only_what_it_could_list(lab):
     assert set(ben.changes()[0]) == {"position", "time", "op", "path", "new_path", "is_dir"}
 
     # Opening a directory does not reveal its past, and closing one hides it.
-    shell(ANN, lab.top, "chmod 755 home/ann; mkdir shared/late shared/late/name; chmod 700 shared/late; mkdir shared/end")
+    shell(ANN, lab.top, "chmod 755 home/ann; mkdir shared/late shared/late/name; chmod 700 shared/late; mkdir shared/end; sync shared")
     replayed = Watcher(lab, "/", "--from", ben.start, *lab.ben).until("create /shared/end")
     assert replayed[: len(for_ben)] == for_ben
     assert not [line for line in replayed if "/home/ann/" in line or "late/name" in line]
@@ -130,7 +130,7 @@ def test_a_tenant_sees_nothing_from_before_it_got_its_root(lab):
 
 
 def test_it_ends_with_the_access(lab):
-    shell(ANN, lab.top, "mkdir shared/closed shared/removed shared/removed/last")
+    shell(ANN, lab.top, "mkdir shared/closed shared/removed shared/removed/last; sync shared")
     closed, removed = (Watcher(lab, f"/shared/{name}", *lab.ben) for name in ("closed", "removed"))
     revoked = Watcher(lab, "/shared", *lab.ann)
 
@@ -154,6 +154,9 @@ def test_it_resumes_and_tells_of_missed_changes(lab):
     first = Watcher(lab, "/shared", *lab.ann)
     shell(0, lab.top, "mkdir shared/a")
     first.until("create /shared/a")
+
+    # It resumes before a line whose write has not returned. One thread can wake another during a single look.
+    wait_for("the watch is idle", lambda: all(thread_states(first.process.pid) == {"S"} for _ in range(2)))
     first.process.terminate()
     status, errors = first.end()
     position = re.search(r"resume with --from (\S+)", errors)[1]
