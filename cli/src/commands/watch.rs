@@ -9,7 +9,13 @@ use crate::{Result, format, json};
 use dfs_client::{Change, ChangeKind, Watch, WatchPosition};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
+use std::pin::pin;
+use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::timeout;
+
+/// How long a signal waits for the lines that are being written. A stalled reader must not keep the command alive.
+const LAST_WRITE_WAIT: Duration = Duration::from_secs(3);
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
@@ -43,12 +49,15 @@ async fn watch(context: &Context, remote: &Remote, args: &Args) -> Result {
     };
     note(format!("watching {shown} from position {}", watch.position()));
 
-    let mut unwritten = None;
-    let result = tokio::select! {
-        result = print_all(context, &mut watch, &shown, &mut unwritten) => result,
-        _ = interrupt.recv() => Err(CliError::Interrupted),
-        _ = terminate.recv() => Ok(()),
+    let signalled = async {
+        tokio::select! {
+            _ = interrupt.recv() => Err(CliError::Interrupted),
+            _ = terminate.recv() => Ok(()),
+        }
     };
+
+    let mut unwritten = None;
+    let result = print_until(signalled, context, &mut watch, &shown, &mut unwritten).await;
 
     if !matches!(result, Err(CliError::Pipe)) {
         note(format!("resume with --from {}", unwritten.unwrap_or_else(|| watch.position())));
@@ -57,23 +66,38 @@ async fn watch(context: &Context, remote: &Remote, args: &Args) -> Result {
 }
 
 /// `unwritten`: the position before the changes that are on their way to standard output.
-async fn print_all(
+async fn print_until(
+    signalled: impl Future<Output = Result>,
     context: &Context,
     watch: &mut Watch,
     shown: &str,
     unwritten: &mut Option<WatchPosition>,
 ) -> Result {
     let output = context.output;
+    let mut signalled = pin!(signalled);
     loop {
         let before = watch.position();
-        let first = watch.next().await.about(shown)?;
+        let first = tokio::select! {
+            biased;
+            result = &mut signalled => return result,
+            first = watch.next() => first.about(shown)?,
+        };
         *unwritten = Some(before);
 
         let changes = std::iter::once(first).chain(std::iter::from_fn(|| watch.next_received()));
         let text = changes.map(|change| line(&change, output.json)).collect::<Result<String>>()?;
 
-        // A reader that stalls must not keep a signal from ending the command.
-        let written = tokio::task::spawn_blocking(move || output.text(&text)).await;
+        let mut write = tokio::task::spawn_blocking(move || output.text(&text));
+        let written = tokio::select! {
+            written = &mut write => written,
+            result = &mut signalled => {
+                if matches!(timeout(LAST_WRITE_WAIT, write).await, Ok(Ok(Ok(())))) {
+                    *unwritten = None;
+                }
+                return result;
+            }
+        };
+
         written.map_err(|error| CliError::failed("standard output", error))??;
         *unwritten = None;
     }

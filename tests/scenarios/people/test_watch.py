@@ -11,7 +11,7 @@ import time
 
 import pytest
 
-from harness.basics import PATIENCE, size, thread_states, wait_for
+from harness.basics import PATIENCE, size, wait_for
 from scenarios.audit.audited import reconfigure
 
 from .lab import ANN, BEN, Lab, shell
@@ -154,9 +154,6 @@ def test_it_resumes_and_tells_of_missed_changes(lab):
     first = Watcher(lab, "/shared", *lab.ann)
     shell(0, lab.top, "mkdir shared/a")
     first.until("create /shared/a")
-
-    # It resumes before a line whose write has not returned. One thread can wake another during a single look.
-    wait_for("the watch is idle", lambda: all(thread_states(first.process.pid) == {"S"} for _ in range(2)))
     first.process.terminate()
     status, errors = first.end()
     position = re.search(r"resume with --from (\S+)", errors)[1]
@@ -185,6 +182,22 @@ def test_it_resumes_and_tells_of_missed_changes(lab):
     shell(0, deep, "seq 500 | xargs mkdir")
     lab.wait_for("records expire", lambda: lab.json("audit", "verify")["first"] > 100)
     assert resumed(position, "h") == ["missed /shared"]
+
+
+def test_a_signal_right_after_a_line_does_not_repeat_it(lab):
+    command = [lab.programs / "dfs", "watch", "/shared", "--json", "--from"]
+    first = Watcher(lab, "/shared")
+    first.process.terminate()
+    position = first.start
+
+    for number in range(10):
+        shell(0, lab.top, f"mkdir shared/{number}; sync shared")
+        with subprocess.Popen([*command, position], stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=lab.environment) as watch:
+            line = watch.stdout.readline()
+            watch.terminate()
+            errors = watch.communicate(timeout=PATIENCE)[1].decode()
+        assert json.loads(line)["path"] == f"/shared/{number}"
+        position = re.search(r"resume with --from (\S+)", errors)[1]
 
 
 def test_a_failover_loses_and_repeats_nothing(sandbox):
