@@ -4,6 +4,7 @@ import contextlib
 import errno
 import io
 import os
+import weakref
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
@@ -140,6 +141,8 @@ class File(io.BufferedIOBase):
     fs: "DfsFileSystem"
     raw: RawFile
     is_pending: bool
+    # The text or compressing file around a pending one.
+    wrapper: "weakref.ref[io.IOBase] | None" = None
 
     @staticmethod
     def over(fs: "DfsFileSystem", raw: RawFile, buffer_size: int) -> "File":
@@ -170,8 +173,20 @@ class File(io.BufferedIOBase):
         self.flush()
         self.raw.sync()
 
+    def adopt(self, wrapper: Any) -> None:
+        """Lets a wrapper commit and discard too. It holds data until it is closed."""
+        self.wrapper = weakref.ref(wrapper)
+        wrapper.commit = self.commit
+        wrapper.discard = self.discard
+
+    def close_wrapper(self) -> None:
+        wrapper = self.wrapper() if self.wrapper else None
+        if wrapper is not None:
+            wrapper.close()
+
     def commit(self) -> None:
         """Closes the file. If it was opened with `autocommit=False`, it now appears under its name."""
+        self.close_wrapper()
         self.close()
         if self.is_pending:
             self.raw.handle.publish()
@@ -182,6 +197,9 @@ class File(io.BufferedIOBase):
         """Drops a file that was opened with `autocommit=False` and is not committed."""
         if self.is_pending:
             self.abandon()
+            # It may still try to write.
+            with contextlib.suppress(ValueError):
+                self.close_wrapper()
 
     def abandon(self) -> None:
         """Closes the file without writing its buffer."""

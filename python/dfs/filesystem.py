@@ -3,6 +3,7 @@
 import contextlib
 import errno
 import functools
+import math
 import os
 import posixpath
 import shutil
@@ -14,21 +15,23 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from fsspec import AbstractFileSystem
 from fsspec.callbacks import DEFAULT_CALLBACK, Callback
+from fsspec.implementations.local import LocalFileSystem
 from fsspec.utils import isfilelike, stringify_path
 
 from . import _native
 from .files import BUFFER_SIZE, File, Mode, RawFile
+from .patterns import Path, Paths, as_list, expand, is_pattern, pair_up, refuse_duplicates
 from .watch import Watch
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
 
-Path = str | os.PathLike[str]
 Info = dict[str, Any]
 Offsets = int | Sequence[int | None] | None
 
 # A path with one of these errors leads to nothing. Any other error leaves the question open.
 ABSENT = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
+TIMEOUT_MAX = 365 * 24 * 3600
 
 
 class Snapshot(NamedTuple):
@@ -54,17 +57,31 @@ class DfsFileSystem(AbstractFileSystem):  # type: ignore[misc]
         masters: str | Sequence[str] | None = None,
         credential: Path | None = None,
         config: Path | None = None,
-        timeout: int | None = None,
+        timeout: float | None = None,
         auto_mkdir: bool = True,
         **options: Any,
     ) -> None:
         unknown = options.keys() - {"use_listings_cache", "listings_expiry_time", "max_paths", "asynchronous", "loop"}
         if unknown:
             raise TypeError(f"unknown option {min(unknown)!r}: dfs takes masters, credential, config, timeout and auto_mkdir")
+        if timeout is not None and not (isinstance(timeout, int | float) and 0 < timeout <= TIMEOUT_MAX):
+            raise ValueError(f"timeout must be a number of seconds above 0 and up to {TIMEOUT_MAX}, not {timeout!r}")
+        if not isinstance(masters, str | Sequence | None):
+            raise TypeError(f"masters must be a string or a list of addresses, not {masters!r}")
 
         super().__init__(**options)
         addresses = masters if masters is None or isinstance(masters, str) else ",".join(masters)
-        self._client = _native.Client(addresses, credential, config, timeout, auto_mkdir)
+        seconds = None if timeout is None else math.ceil(timeout)
+        self._client = _native.Client(addresses, credential, config, seconds, auto_mkdir)
+
+    @property
+    def _intrans(self) -> bool:
+        """A forked child is in no transaction: nothing would commit its files."""
+        return self._transaction_pid == os.getpid()
+
+    @_intrans.setter
+    def _intrans(self, has_begun: bool) -> None:
+        self._transaction_pid = os.getpid() if has_begun else None
 
     @classmethod
     def _strip_protocol(cls, path: Any) -> Any:
@@ -99,6 +116,16 @@ class DfsFileSystem(AbstractFileSystem):  # type: ignore[misc]
         options.setdefault("on_error", raise_unless_closed)
         return super().glob(os.fspath(path), maxdepth, **options)
 
+    def expand_path(self, path: Paths, recursive: bool = False, maxdepth: int | None = None, assume_literal: bool = False, **options: Any) -> Any:
+        if assume_literal:
+            return super().expand_path(as_list(path), recursive, maxdepth, assume_literal, **options)
+        return expand(self, path, recursive, maxdepth, **options)
+
+    def du(self, path: Path, total: bool = True, maxdepth: int | None = None, withdirs: bool = False, **options: Any) -> Any:
+        """The listings have the sizes, also that of a symlink that leads nowhere."""
+        sizes = {name: info["size"] for name, info in self.find(path, maxdepth, withdirs, True, **options).items()}
+        return sum(sizes.values()) if total else sizes
+
     def _type(self, path: Path) -> str | None:
         with unless_absent():
             return str(self.info(path)["type"])
@@ -128,18 +155,25 @@ class DfsFileSystem(AbstractFileSystem):  # type: ignore[misc]
         return datetime.fromtimestamp(self.info(path)["mtime"], UTC)
 
     def open(self, *arguments: Any, **options: Any) -> Any:
+        # fsspec hands this list on to `_open`, and may then put a text or compressing wrapper around the file.
+        opened: list[File] = options.setdefault("opened", [])
         file = super().open(*arguments, **options)
+        if opened[0].is_pending and opened[0] is not file:
+            opened[0].adopt(file)
+
         # fsspec keeps each file with `autocommit=False`, also outside a transaction, so none would be freed.
         if not self._intrans and self._transaction is not None:
             self._transaction.files.clear()
         return file
 
     def _open(
-        self, path: str, mode: str = "rb", block_size: int | None = None, autocommit: bool = True, permissions: int = 0o666, **_: Any
+        self, path: str, mode: str = "rb", block_size: int | None = None, autocommit: bool = True, permissions: int = 0o666, **options: Any
     ) -> File:
         access = Mode.parse(mode, autocommit, permissions)
         raw = RawFile(self._client.open(path, access), path, mode, access)
-        return File.over(self, raw, block_size if isinstance(block_size, int) and block_size > 0 else BUFFER_SIZE)
+        file = File.over(self, raw, block_size if isinstance(block_size, int) and block_size > 0 else BUFFER_SIZE)
+        options.get("opened", []).append(file)
+        return file
 
     def cat_file(self, path: Path, start: int | None = None, end: int | None = None, **_: Any) -> bytes:
         (result,) = self._client.read([(self._path(path), start, end)])
@@ -165,7 +199,7 @@ class DfsFileSystem(AbstractFileSystem):  # type: ignore[misc]
         self, path: Any, recursive: bool = False, on_error: str = "raise", start: int | None = None, end: int | None = None, **_: Any
     ) -> Any:
         """Reads the files of a list or a pattern at the same time."""
-        is_single = isinstance(path, str | os.PathLike) and not has_magic(os.fspath(path))
+        is_single = isinstance(path, str | os.PathLike) and not is_pattern(self, path)
         if is_single and not (recursive and self.isdir(path)):
             return self.cat_file(path, start, end)
 
@@ -193,6 +227,22 @@ class DfsFileSystem(AbstractFileSystem):  # type: ignore[misc]
             with self.open(name, "xb" if mode == "create" else "wb") as file:
                 file.write(data)
 
+    def put(
+        self, lpath: Paths, rpath: Paths, recursive: bool = False, callback: Callback = DEFAULT_CALLBACK, maxdepth: int | None = None, **options: Any
+    ) -> None:
+        """A symlink to a directory inside a tree stays a symlink."""
+        sources, targets = pair_up(LocalFileSystem(), lpath, self, rpath, recursive, maxdepth)
+        entered = {os.path.dirname(source) for source in sources}
+        links = {source for source in sources if source not in entered and os.path.islink(source) and os.path.isdir(source)}
+        copies = [pair for pair in zip(sources, targets, strict=True) if pair[0] not in links]
+        super().put([source for source, _ in copies], [target for _, target in copies], recursive, callback, maxdepth, **options)
+
+        for source, target in zip(sources, targets, strict=True):
+            if source in links:
+                if self.islink(target):
+                    self.rm_file(target)
+                self.symlink(os.readlink(source), target)
+
     def put_file(self, lpath: Path, rpath: Path, callback: Callback = DEFAULT_CALLBACK, mode: str = "overwrite", **_: Any) -> None:
         status = os.stat(lpath)
         if stat.S_ISDIR(status.st_mode):
@@ -215,6 +265,11 @@ class DfsFileSystem(AbstractFileSystem):  # type: ignore[misc]
                 raise
         callback.absolute_update(status.st_size)
 
+    def get(
+        self, rpath: Paths, lpath: Paths, recursive: bool = False, callback: Callback = DEFAULT_CALLBACK, maxdepth: int | None = None, **options: Any
+    ) -> None:
+        super().get(*pair_up(self, rpath, LocalFileSystem(), lpath, recursive, maxdepth), recursive, callback, maxdepth, **options)
+
     def get_file(self, rpath: Path, lpath: Any = None, callback: Callback = DEFAULT_CALLBACK, outfile: Any = None, **_: Any) -> None:
         if outfile is not None or isfilelike(lpath):
             super().get_file(rpath, lpath, callback, outfile)
@@ -228,6 +283,9 @@ class DfsFileSystem(AbstractFileSystem):  # type: ignore[misc]
         callback.set_size(info["size"])
         os.makedirs(os.path.dirname(lpath) or ".", exist_ok=True)
         callback.absolute_update(self._client.download(self._path(rpath), os.fspath(lpath)))
+
+    def copy(self, path1: Paths, path2: Paths, recursive: bool = False, maxdepth: int | None = None, on_error: Any = None, **options: Any) -> None:
+        super().copy(*pair_up(self, path1, self, path2, recursive, maxdepth), recursive, maxdepth, on_error, **options)
 
     def cp_file(self, path1: Path, path2: Path, **_: Any) -> None:
         """Copies by reference, without moving data."""
@@ -248,8 +306,7 @@ class DfsFileSystem(AbstractFileSystem):  # type: ignore[misc]
             goes_into = goes_into or (sources != [target] and self.isdir(target) and not self.islink(target))
             moves = [(source, posixpath.join(target, posixpath.basename(source)) if goes_into else target) for source in sources]
 
-        if len({target for _source, target in moves}) < len(moves):
-            raise FileExistsError(errno.EEXIST, "two sources would get the same name", path2)
+        refuse_duplicates([target for _source, target in moves])
         for source, target in moves:
             self._client.rename(source, target)
 
@@ -272,15 +329,13 @@ class DfsFileSystem(AbstractFileSystem):  # type: ignore[misc]
                 remove(name)
                 removed.add(name)
 
-    def _matches(self, paths: Path | list[Path]) -> list[str]:
-        """Expands patterns. A name that exists stands for itself, whatever characters it has."""
+    def _matches(self, paths: Paths) -> list[str]:
         matches: list[str] = []
-        for path in paths if isinstance(paths, list) else [paths]:
+        for path in as_list(paths):
             name = self._path(path)
             if not os.fspath(path):
                 raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
-            is_pattern = has_magic(name) and not self.lexists(name)
-            matches += (self._glob_without_links(path) if is_pattern else []) or [name]
+            matches += (self._glob_without_links(path) if is_pattern(self, name) else []) or [name]
         return matches
 
     def _glob_without_links(self, pattern: Path) -> list[str]:

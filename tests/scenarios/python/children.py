@@ -255,6 +255,21 @@ def flush_in_worker(top):
     assert worker.exitcode == 0
 
 
+def fork_in_a_transaction(top):
+    def write():
+        fs.pipe(f"{top}/piped", b"piped")
+        fs.write_text(f"{top}/opened", "opened")
+
+    fs = fsspec.filesystem("dfs")
+    with fs.transaction:
+        fs.pipe(f"{top}/parent", b"parent")
+        worker = multiprocessing.get_context("fork").Process(target=write)
+        worker.start()
+        worker.join(HUNG)
+        assert worker.exitcode == 0
+        assert not fs.exists(f"{top}/parent")
+
+
 if __name__ == "__main__":
     # From 3.12 on, Python warns of each fork in a process with threads.
     warnings.filterwarnings("ignore", ".*fork", DeprecationWarning)

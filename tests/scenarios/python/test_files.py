@@ -214,3 +214,23 @@ def test_a_transaction_refuses_a_change_in_place(fs, top, mode):
     fs.pipe(f"{top}/file", b"old")
     with pytest.raises(ValueError, match="in place"), fs.transaction:
         fs.open(f"{top}/file", mode)
+
+
+@pytest.mark.parametrize(("mode", "compression"), [("w", None), ("wb", "gzip"), ("w", "gzip")])
+@pytest.mark.parametrize("ending", ["commit", "discard", "transaction"])
+def test_a_commit_includes_what_a_wrapper_holds(fs, top, mnt, mode, compression, ending):
+    data = "data" if mode == "w" else b"data"
+    if ending == "transaction":
+        with fs.transaction:
+            unclosed = fs.open(f"{top}/file", mode, compression=compression)
+            unclosed.write(data)
+    else:
+        with fs.open(f"{top}/file", mode, compression=compression, autocommit=False) as file:
+            file.write(data)
+            getattr(file, ending)()
+
+    if ending == "discard":
+        assert os.listdir(mnt) == []
+    else:
+        with fs.open(f"{top}/file", compression=compression) as file:
+            assert file.read() == b"data"

@@ -35,3 +35,8 @@ def test_the_workers_of_a_pool_read_and_end_their_sessions(cluster, top, child, 
     others = sessions(cluster)
     child("use_a_pool", top, method).succeeds()
     wait_for("their sessions have ended, long before they would expire", lambda: sessions(cluster) <= others, 10)
+
+
+def test_a_child_is_not_in_the_transaction_of_its_parent(top, mnt, child):
+    child("fork_in_a_transaction", top).succeeds()
+    assert {path.name: path.read_text() for path in mnt.iterdir()} == {name: name for name in ("parent", "piped", "opened")}

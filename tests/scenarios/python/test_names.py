@@ -278,3 +278,52 @@ def test_options_are_checked_and_obeyed(top):
         fsspec.filesystem("dfs", credential="/absent.credential").ls(top)
     with pytest.raises(FileNotFoundError):
         fsspec.filesystem("dfs", auto_mkdir=False).pipe(f"{top}/absent/file", b"")
+
+
+def test_a_name_that_exists_is_no_pattern(fs, top, mnt, tmp_path):
+    for directory in (mnt, tmp_path):
+        for name in ("a[1]", "a1"):
+            (directory / name).mkdir()
+            (directory / name / "file").write_text(name)
+            (directory / f"{name}.txt").write_text(name)
+
+    file = f"{top}/a[1].txt"
+    assert fs.cat(file) == fs.get_mapper(top)["a[1].txt"] == b"a[1]"
+    assert fs.cat([file, f"{top}/a[0-9].txt"]) == {file: b"a[1]", f"{top}/a1.txt": b"a1"}
+
+    for call, source, target, local in [(fs.copy, top, top, mnt), (fs.get, top, tmp_path, tmp_path), (fs.put, tmp_path, top, mnt)]:
+        name = call.__name__
+        call(f"{source}/a[1].txt", f"{target}/{name}.txt")
+        call(f"{source}/a[1]", f"{target}/{name}", recursive=True)
+        assert (local / f"{name}.txt").read_text() == (local / name / "file").read_text() == "a[1]"
+
+        with pytest.raises(FileExistsError, match="same name"):
+            call([f"{source}/a[1]/file", f"{source}/a1/file"], f"{target}/both/")
+        assert not (local / "both").exists()
+
+
+def test_put_keeps_a_link_to_a_directory(fs, top, mnt, tmp_path):
+    (tmp_path / "tree/lib").mkdir(parents=True)
+    (tmp_path / "tree/lib/file").write_text("data")
+    (tmp_path / "tree/lib64").symlink_to("lib")
+    (tmp_path / "latest").symlink_to("tree")
+
+    for _ in range(2):
+        fs.put(f"{tmp_path}/latest/", f"{top}/copy", recursive=True)
+        assert (mnt / "copy/lib64/file").read_text() == "data"
+        assert [(mnt / name).is_symlink() for name in ("copy", "copy/lib64")] == [False, True]
+
+
+def test_du_counts_a_link_that_leads_nowhere(fs, top):
+    fs.pipe(f"{top}/file", b"data")
+    fs.symlink("nowhere", f"{top}/link")
+    assert fs.du(top, total=False) == {f"{top}/file": 4, f"{top}/link": 7}
+    assert fs.du(f"{top}/file") == 4
+    assert top in fs.du(top, total=False, withdirs=True)
+
+
+@pytest.mark.parametrize(("option", "value"), [("timeout", 0), ("timeout", -1), ("timeout", "5"), ("masters", 5)])
+def test_a_wrong_option_is_named(top, option, value):
+    assert fsspec.filesystem("dfs", timeout=59.5).isdir(top)
+    with pytest.raises((TypeError, ValueError), match=f"^{option} must be"):
+        fsspec.filesystem("dfs", **{option: value})
