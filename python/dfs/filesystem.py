@@ -176,10 +176,7 @@ class DfsFileSystem(AbstractFileSystem):  # type: ignore[misc]
         return file
 
     def cat_file(self, path: Path, start: int | None = None, end: int | None = None, **_: Any) -> bytes:
-        (result,) = self._client.read([(self._path(path), start, end)])
-        if isinstance(result, OSError):
-            raise result
-        return result
+        return self._client.read_one(self._path(path), start, end)
 
     def cat_ranges(
         self, paths: Sequence[Path], starts: Offsets, ends: Offsets, max_gap: int | None = None, on_error: str = "return", **_: Any

@@ -60,6 +60,18 @@ impl Client {
         call(py, &self.choices, &path, list)?.iter().map(|entry| info(py, entry)).collect()
     }
 
+    /// It runs on the caller's thread, which is faster than a task for one file.
+    fn read_one<'py>(
+        &self,
+        py: Python<'py>,
+        path: PathBuf,
+        start: Option<i64>,
+        end: Option<i64>,
+    ) -> PyResult<Bound<'py, PyBytes>> {
+        let read = async |fs: &FileSystem| fs.read_span(bytes_of(&path), Span { start, end }).await;
+        into_bytes(py, Ok(call(py, &self.choices, &path, read)?))?.or_raise(py, &path)
+    }
+
     /// Returns the bytes or the exception of each span.
     fn read<'py>(
         &self,
@@ -169,7 +181,7 @@ impl Client {
         let (fs, place) = change(py, &self.choices, &path, async |fs| {
             Ok((fs.clone(), self.create(fs, name, async || fs.destination(name).await).await?))
         })?;
-        transfer::upload(py, fs, &local, place)
+        transfer::upload(py, fs, &local, &path, place)
     }
 
     fn download(&self, py: Python<'_>, path: PathBuf, local: PathBuf) -> PyResult<u64> {

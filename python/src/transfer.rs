@@ -27,21 +27,31 @@ impl Observer for Moved {
     fn failed(&self, _: TransferError) {}
 }
 
-pub fn upload(py: Python<'_>, fs: FileSystem, local: &Path, place: Destination) -> PyResult<u64> {
+pub fn upload(
+    py: Python<'_>,
+    fs: FileSystem,
+    local: &Path,
+    path: &Path,
+    place: Destination,
+) -> PyResult<u64> {
     let umask = umask()?;
-    run(py, local, async |control| Upload { fs, umask, options: ONE_FILE, control }.path(local, place).await)
+    run(py, local, path, async |control| {
+        Upload { fs, umask, options: ONE_FILE, control }.path(local, place).await
+    })
 }
 
 pub fn download(py: Python<'_>, fs: FileSystem, path: &Path, attr: Attr, local: &Path) -> PyResult<u64> {
-    run(py, path, async |control| {
+    run(py, path, path, async |control| {
         Download { fs, options: ONE_FILE, control }.path(bytes_of(path), &attr, local).await
     })
 }
 
 /// Returns the bytes that were moved. After an interrupt, the transfer first removes its partial file.
+/// An error of the cluster names `remote`.
 fn run(
     py: Python<'_>,
     source: &Path,
+    remote: &Path,
     work: impl AsyncFnOnce(Control<'_>) -> Result<(), TransferError> + Send,
 ) -> PyResult<u64> {
     let moved = Moved::default();
@@ -51,6 +61,7 @@ fn run(
 
     match Process::current(py)?.wait_stopping(py, transfer, stop_gracefully)? {
         Ok(()) => Ok(moved.0.into_inner()),
+        Err(TransferError::Entry { cause: Cause::Cluster(error), .. }) => Err(os_error(py, &error, remote)),
         Err(TransferError::Entry { path, cause }) => Err(exception(py, &cause, Path::new(text_of(&path)))),
         Err(other) => Err(with_errno(py, libc::EIO, &other.to_string(), source)),
     }
@@ -58,7 +69,6 @@ fn run(
 
 fn exception(py: Python<'_>, cause: &Cause, path: &Path) -> PyErr {
     let errno = match cause {
-        Cause::Cluster(error) => return os_error(py, error, path),
         Cause::Local(error) if let Some(errno) = error.raw_os_error() => {
             return with_errno(py, errno, "", path);
         }

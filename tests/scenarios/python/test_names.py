@@ -327,3 +327,11 @@ def test_a_wrong_option_is_named(top, option, value):
     assert fsspec.filesystem("dfs", timeout=59.5).isdir(top)
     with pytest.raises((TypeError, ValueError), match=f"^{option} must be"):
         fsspec.filesystem("dfs", **{option: value})
+
+
+def test_a_refused_upload_names_its_target(cluster, fs, top, tmp_path):
+    (tmp_path / "local").write_bytes(bytes(4096))
+    cluster.dfs("quota", "set", top, "--bytes", "1KiB")
+    with pytest.raises(OSError, match="quota") as refusal:
+        fs.put(str(tmp_path / "local"), f"{top}/target")
+    assert refusal.value.filename == f"{top}/target"
