@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from fsspec import AbstractFileSystem
 from fsspec.callbacks import DEFAULT_CALLBACK, Callback
-from fsspec.implementations.local import LocalFileSystem
-from fsspec.utils import isfilelike, stringify_path
+from fsspec.implementations.local import LocalFileSystem, make_path_posix
+from fsspec.utils import check_contained, isfilelike, stringify_path
 
 from . import _native
 from .files import BUFFER_SIZE, File, Mode, RawFile
@@ -265,7 +265,11 @@ class DfsFileSystem(AbstractFileSystem):  # type: ignore[misc]
     def get(
         self, rpath: Paths, lpath: Paths, recursive: bool = False, callback: Callback = DEFAULT_CALLBACK, maxdepth: int | None = None, **options: Any
     ) -> None:
-        super().get(*pair_up(self, rpath, LocalFileSystem(), lpath, recursive, maxdepth), recursive, callback, maxdepth, **options)
+        sources, targets = pair_up(self, rpath, LocalFileSystem(), lpath, recursive, maxdepth)
+        # fsspec checks only the targets that it has derived itself.
+        if isinstance(lpath, str | os.PathLike):
+            check_contained(make_path_posix(lpath), targets)
+        super().get(sources, targets, recursive, callback, maxdepth, **options)
 
     def get_file(self, rpath: Path, lpath: Any = None, callback: Callback = DEFAULT_CALLBACK, outfile: Any = None, **_: Any) -> None:
         if outfile is not None or isfilelike(lpath):

@@ -335,3 +335,9 @@ def test_a_refused_upload_names_its_target(cluster, fs, top, tmp_path):
     with pytest.raises(OSError, match="quota") as refusal:
         fs.put(str(tmp_path / "local"), f"{top}/target")
     assert refusal.value.filename == f"{top}/target"
+
+
+def test_get_writes_nothing_outside_its_target(fs, top, tmp_path):
+    fs.mkdir(f"{top}/directory")
+    with pytest.raises(ValueError, match="outside"):
+        fs.get([f"{top}/directory/.."], f"{tmp_path}/target/")
