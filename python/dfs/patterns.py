@@ -40,23 +40,22 @@ def pair_up(
         return source, target
 
     sources = expand(source_fs, source, recursive, maxdepth)
-    is_one = isinstance(source, str | os.PathLike)
-    if is_one and (not recursive or maxdepth is not None):
+    if isinstance(source, str | os.PathLike) and (not recursive or maxdepth is not None):
         sources = [name for name in sources if not source_fs.isdir(name)]
     if not sources:
         return [], []
     if isinstance(target, list):
         return sources, other_paths(sources, target)
 
+    root = target_fs._strip_protocol(target)
     if not isinstance(source, str | os.PathLike):
-        keeps_name = False
+        targets = other_paths(sources, root, flatten=True)
     elif is_pattern(source_fs, source):
-        keeps_name = len(sources) == 1
+        targets = other_paths(sources, root, exists=len(sources) == 1)
     else:
         is_into_directory = stringify_path(target).endswith("/") or target_fs.isdir(target)
-        keeps_name = is_into_directory and not os.fspath(source).endswith("/")
+        targets = other_paths(sources, root, exists=is_into_directory and not os.fspath(source).endswith("/"))
 
-    targets = other_paths(sources, target_fs._strip_protocol(target), exists=keeps_name, flatten=not is_one)
     refuse_duplicates(targets)
     return sources, targets
 
