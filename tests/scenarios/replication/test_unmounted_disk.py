@@ -92,6 +92,6 @@ def test_a_daemon_that_lost_the_last_replicas_joins_only_after_a_drain(cluster):
     cluster.wipe(SECOND_DISK)
 
     cluster.start("chunkd-2")
-    cluster.wait_logged("chunkd-2", f"run .dfs node drain {node}")
-    cluster.dfs("node", "drain", node)
+    cluster.wait_logged("chunkd-2", f"run .dfs node drain --force {node}")
+    cluster.dfs("node", "drain", "--force", node)
     cluster.wait_shown(f"has taken the place of {node}")

@@ -108,7 +108,7 @@ fn check_replacement(manager: &ChunkManager, hello: &NodeHello) -> FsResult<()> 
             let text = format!(
                 "the chunk daemon has an empty data directory, and daemon {old:016x} at the same address \
                  has the only available replica of chunk {chunk}: mount its disk and restart it, or run \
-                 `dfs node drain {old:016x}` if that disk is lost",
+                 `dfs node drain --force {old:016x}` if that disk is lost",
                 old = old.node
             );
             return Err(FsError::new(ErrorCode::ErrorNoChunk, text));
