@@ -149,13 +149,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Tier {{ $labels.tier }} is unreachable, or its backups or deletions fail"
-      # The threshold suits the default, `--backup-every 1h`.
       - alert: DfsTierBackupOverdue
         expr: time() - dfs_cluster_tier_backup_timestamp_seconds > 3 * (dfs_cluster_tier_backup_interval_seconds > 0)
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: "Tier {{ $labels.tier }} has no backup from the last three hours"
+          summary: "Tier {{ $labels.tier }} has had no backup for three times its --backup-every interval"
       - alert: DfsConversionsFailing
         expr: increase(dfs_cluster_conversion_failures_total[15m]) > 0
         for: 30m
