@@ -54,7 +54,8 @@ const BUCKET_OPTIONS: [&str; 5] = ["region", "keys_file", "instance_credentials"
 /// Maintenance commands.
 #[derive(clap::Subcommand)]
 enum Command {
-    /// Write a consistent copy of all metadata to a file, from the leader, while the cluster is running
+    /// Write a consistent copy of all metadata to a file, from the leader, while the cluster is running; it
+    /// needs the cluster key, and the wrapping key if the cluster is encrypted
     Backup {
         /// The backup file to create; it must not exist yet
         #[arg(value_name = "FILE")]
