@@ -6,11 +6,15 @@ use crate::file_access::Remote;
 use crate::machine_files::{ADMIN_CREDENTIAL, CLIENT_CREDENTIAL};
 use crate::output::Output;
 use dfs_client::ClientConfig;
-use dfs_client::discovery::{Choices, StandInError};
+use dfs_client::discovery::{Choices, StandInError, Unusable, mount_table};
 use dfs_env::Env;
 use dfs_transport::tls::Credential;
+use nix::unistd::geteuid;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
+
+const NEEDS_ADMIN: &str = "a mount does not give the rights for this command: ask an admin to run it; if you \
+    are one, give --masters HOST:PORT,… and your credential (for a local cluster: . .dfs/cluster.env)";
 
 /// The global options and output settings that every command receives.
 pub struct Context {
@@ -26,15 +30,22 @@ impl Context {
     pub fn config(&self) -> Result<ClientConfig> {
         let mut config = match &self.through_mount {
             Some((_, config)) => config.clone(),
-            None => {
-                self.choices.load_settings(&self.env).map_err(|unusable| CliError::Usage(unusable.line))?
-            }
+            None => self.choices.load_settings(&self.env).map_err(|unusable| self.explain(unusable))?,
         };
 
         if config.name.is_empty() {
             "dfs".clone_into(&mut config.name);
         }
         Ok(config)
+    }
+
+    /// A user's own commands work through a mount without settings, so "no masters" would mislead that user.
+    fn explain(&self, unusable: Unusable) -> CliError {
+        let relies_on_mount = unusable.is_empty
+            && !self.choices.has_credential()
+            && !geteuid().is_root()
+            && !mount_table::dfs_mounts().unwrap_or_default().is_empty();
+        CliError::Usage(if relies_on_mount { NEEDS_ADMIN.to_owned() } else { unusable.line })
     }
 
     /// Has a mount stand in, if this user lacks what the cluster needs. `operands`: those that may be paths of

@@ -418,6 +418,8 @@ def test_a_user_without_settings_finds_the_cluster_and_cannot_administer_it(site
 
     ann.environment["XDG_CONFIG_HOME"] = "/nowhere"
     assert ann.dfs("pwd", cwd=site.top).stdout == "/\n"
+    for command in (["user", "ls"], ["status"]):
+        ann.refused("ask an admin to run it", *command, status=2, cwd=site.top)
 
     ann.environment["DFS_MASTERS"] = site.address["master-1"]
     assert ann.dfs("pwd", cwd=site.top).stdout == "/\n"
