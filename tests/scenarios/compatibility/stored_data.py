@@ -15,7 +15,7 @@ from harness.calls import sync
 from harness.garage import URL, Garage
 from harness.loopback import Cluster
 
-from . import stored_buckets, stored_links, stored_mirrors
+from . import stored_buckets, stored_disks, stored_identities, stored_links, stored_mirrors, stored_revocations, stored_trees
 
 MASTERS = 3
 CHUNKDS = 3
@@ -24,6 +24,8 @@ CHUNKDS = 3
 ROW_TAGS = {f"{tag:02x}" for tag in [*range(0x01, 0x13), 0x16, 0x17, 0x18]}
 LEVEL_3_TAGS = {"1a", "1b", "1c", "20"}
 AUTOMATIC_BACKUPS_TAG = "38"
+# A fixture with this path has all that level 8 can store.
+FULL_LEVEL_8 = "./adoption"
 # The fixture's sessions hold leases until they expire.
 SETTINGS = {"session_ttl_s": 3}
 # From level 6: the files in /forms, with their policies and forms.
@@ -97,15 +99,14 @@ def decompress(frame):
     return rows.raw
 
 
-def row_tags(path):
-    """The tags of the rows in a checkpoint or a backup file (layout: docs/FORMATS.md)."""
+def read_rows(path):
+    """The values by key in a checkpoint or a backup file (layout: docs/FORMATS.md)."""
     with open(path, "rb") as file:
         data = file.read()
     assert data[:8] in (b"dfsSNAP1", b"dfsSNAP2"), f"{path} is no checkpoint"
 
     at = 12 + struct.unpack_from("<I", data, 8)[0] + 4
-    tags = set()
-    rows = 0
+    rows = {}
     while length := struct.unpack_from("<I", data, at)[0]:
         block = data[at + 4 : at + 4 + length]
         if data[:8] == b"dfsSNAP2":
@@ -115,11 +116,15 @@ def row_tags(path):
         row = 0
         while row < len(block):
             key, value = struct.unpack_from("<II", block, row)
-            tags.add(f"{block[row + 8]:02x}")
-            row += 8 + key + value
-            rows += 1
-    assert rows == struct.unpack_from("<Q", data, at + 4)[0], f"{path}: the row count differs"
-    return tags
+            middle = row + 8 + key
+            rows[block[row + 8 : middle]] = block[middle : middle + value]
+            row = middle + value
+    assert len(rows) == struct.unpack_from("<Q", data, at + 4)[0], f"{path}: the row count differs"
+    return rows
+
+
+def row_tags(path):
+    return {f"{key[0]:02x}" for key in read_rows(path)}
 
 
 def checkpoints(data):
@@ -178,7 +183,9 @@ class Fixture:
         if "./audit-anchor" in self.tree:
             # The stored audit records must not expire.
             settings["audit.keep_s"] = 3650 * 86400
-        return Cluster(self.sandbox, masters, CHUNKDS, settings, programs=self.programs)
+        cluster = Cluster(self.sandbox, masters, CHUNKDS, settings, programs=self.programs)
+        stored_disks.configure(cluster)
+        return cluster
 
 
 def read_manifest(archive):
@@ -187,7 +194,9 @@ def read_manifest(archive):
 
 def verify(cluster, tree):
     """Compares through a new mount, which has nothing cached."""
-    manifest.compare(tree, manifest.describe(cluster.mount("reader")))
+    top = cluster.mount("reader")
+    manifest.compare(tree, manifest.describe(top))
+    stored_identities.unpack_credentials(cluster, top)
     cluster.stop("reader")
     # What a fixture of feature level 2 has besides, and a mount does not show.
     if "./quorum" in tree:
@@ -207,7 +216,12 @@ def verify(cluster, tree):
     if "./moves" in tree:
         assert cluster.dfs("versions", "cat", "/moves/arrived/inside/file", 1).stdout == "moved"
         assert re.search(r"returned +machine .*/homes/returned", cluster.as_admin("access", "ls"))
-        stored_buckets.verify_shared(cluster)
+        stored_buckets.verify_shared(cluster, FULL_LEVEL_8 in tree)
+    if FULL_LEVEL_8 in tree:
+        stored_disks.verify(cluster)
+        stored_identities.verify(cluster)
+        stored_mirrors.verify_settings(cluster)
+        stored_trees.verify(cluster)
     if "./classes" in tree:
         verify_classes_and_limits(cluster)
     if "./links/host" in tree:
@@ -257,6 +271,16 @@ def modify(cluster):
     return tree
 
 
+def resume(cluster, tree):
+    """The last checks, which continue what the fixture has left."""
+    if FULL_LEVEL_8 in tree:
+        stored_identities.verify_users(cluster)
+        stored_trees.restore(cluster)
+        stored_buckets.remove_copy(cluster.mount("remover"))
+    if "./mirrors" in tree:
+        stored_mirrors.promote(cluster)
+
+
 def make_leader(cluster, wanted):
     """A leader that stops hands over to a follower: with the third master down, that is the wanted one."""
     for _ in range(10):
@@ -298,8 +322,7 @@ def open_directories(fixture):
     without_numbers = {path: {key: entry[key] for key in entry.keys() - {"ino"}} for path, entry in tree.items()}
     manifest.compare(without_numbers, manifest.describe(f"{cluster.mount('reader')}/.snapshots/upgraded"))
     assert "/data/clone" in cluster.dfs("trash", "ls").stdout
-    if "./mirrors" in tree:
-        stored_mirrors.promote(cluster)
+    resume(cluster, tree)
 
 
 def restore_beside_daemons(cluster, *source):
@@ -324,8 +347,7 @@ def restore_backup(fixture):
     if secure_settings(cluster.home):
         verify_access(cluster)
     verify(cluster, modify(cluster))
-    if "./mirrors" in tree:
-        stored_mirrors.promote(cluster)
+    resume(cluster, tree)
 
 
 def restore_automatic_backup(fixture):
@@ -367,4 +389,6 @@ def checks(archive):
         found.append(restore_from_bucket)
     if AUTOMATIC_BACKUPS_TAG in described["inventory"]["checkpoint_tags"]:
         found.append(restore_automatic_backup)
+    if FULL_LEVEL_8 in described["tree"]:
+        found.append(stored_revocations.restore_revocations)
     return found

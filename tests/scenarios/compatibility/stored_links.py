@@ -56,3 +56,9 @@ def verify(cluster):
         # No link outlasts 30 days. After that, only `dfs fsck` reads its row.
         if time.time() < record["valid_until"]:
             assert download(record["kept"], "right", ORIGIN) == b""
+
+
+def write_expired_sign_out(cluster, clock_behind):
+    """Ends a session that has expired, because the gateway's clock is behind."""
+    with gateway(cluster, clock_behind, console=ADDRESS):
+        sign_in(keys_of(cluster, "sharer"))("sign-out")
