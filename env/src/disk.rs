@@ -1,12 +1,14 @@
 //! Disk abstraction: the file operations that dfs needs. All calls block; see [`crate::Env::blocking`].
 
+use rustix::fs::{FallocateFlags, IFlags, fallocate, fstatfs, ioctl_getflags, ioctl_setflags};
+use rustix::io::{Errno, retry_on_intr};
 use std::fs;
 use std::io;
 use std::mem::MaybeUninit;
 use std::ops::Range;
 use std::os::fd::{AsRawFd, FromRawFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,14 +43,27 @@ pub trait Disk: Send + Sync + 'static {
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
     /// The paths in a directory, sorted.
     fn list(&self, path: &Path) -> io::Result<Vec<PathBuf>>;
-    /// Renames a file over whatever has the new name.
+    /// Renames a file over whatever has the new name, or a directory to a new name.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Removes a file.
     fn remove(&self, path: &Path) -> io::Result<()>;
+    /// Removes a directory with all that it contains.
+    fn remove_dir_all(&self, path: &Path) -> io::Result<()>;
     /// Makes the names in a directory durable.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
     /// Space around a path.
     fn space(&self, path: &Path) -> io::Result<Space>;
+
+    /// Whether a file or a directory has this name.
+    fn exists(&self, path: &Path) -> io::Result<bool> {
+        Ok(if_exists(self.open(path, OpenMode::Read))?.is_some())
+    }
+
+    /// Turns copy-on-write off for the files that are created below a directory on btrfs. There, every
+    /// overwrite would need a new block, which no preallocation can hold. btrfs keeps no checksums of such files.
+    fn overwrite_in_place(&self, _dir: &Path) -> io::Result<()> {
+        Ok(())
+    }
 
     /// Whether that file system can take another file.
     fn has_free_inodes(&self, _path: &Path) -> io::Result<bool> {
@@ -86,15 +101,25 @@ pub trait Disk: Send + Sync + 'static {
     /// directory.
     fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         let temporary = path.with_extension("tmp");
-        match self.remove(&temporary) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
+        if_exists(self.remove(&temporary))?;
+
         let file = self.open(&temporary, OpenMode::CreateNew)?;
         file.write_all_at(bytes, 0)?;
         file.sync_data()?;
+
         self.rename(&temporary, path)?;
         self.sync_dir(path.parent().ok_or_else(|| io::Error::other("a file has a directory"))?)
+    }
+}
+
+/// Turns `NotFound` into `None`.
+///
+/// # Errors
+/// Every other error.
+pub fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
     }
 }
 
@@ -121,6 +146,26 @@ pub trait DiskFile: Send + Sync + 'static {
     /// durability.
     fn forget_cached(&self, _range: Range<u64>) -> io::Result<()> {
         Ok(())
+    }
+
+    /// The bytes of the blocks that the file occupies.
+    fn allocated(&self) -> io::Result<u64> {
+        self.len()
+    }
+
+    /// Allocates blocks for a range without changing the length, if the file system can.
+    fn allocate(&self, _range: Range<u64>) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Extends the file with zeroes that occupy blocks.
+    fn extend_allocated(&self, length: u64) -> io::Result<()> {
+        self.set_len(length)
+    }
+
+    /// Whether the file has lost its last name.
+    fn is_removed(&self) -> io::Result<bool> {
+        Ok(false)
     }
 
     /// Has the system bring a range into its memory, as far as it does that. Returns when the medium has been
@@ -191,6 +236,22 @@ impl Disk for RealDisk {
         fs::remove_file(path)
     }
 
+    fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
+        fs::remove_dir_all(path)
+    }
+
+    fn exists(&self, path: &Path) -> io::Result<bool> {
+        path.try_exists()
+    }
+
+    fn overwrite_in_place(&self, dir: &Path) -> io::Result<()> {
+        let dir = fs::File::open(dir)?;
+        if fstatfs(&dir)?.f_type == libc::BTRFS_SUPER_MAGIC {
+            ioctl_setflags(&dir, ioctl_getflags(&dir)? | IFlags::NOCOW)?;
+        }
+        Ok(())
+    }
+
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
         fs::File::open(path)?.sync_all()
     }
@@ -213,10 +274,19 @@ impl Disk for RealDisk {
     fn lock(&self, path: &Path) -> io::Result<Box<dyn std::any::Any + Send + Sync>> {
         let file = fs::OpenOptions::new().create(true).truncate(false).write(true).open(path)?;
         match file.try_lock() {
-            Ok(()) => Ok(Box::new(file)),
+            Ok(()) => Ok(Box::new(FileLock(file))),
             Err(fs::TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
             Err(fs::TryLockError::Error(error)) => Err(error),
         }
+    }
+}
+
+struct FileLock(fs::File);
+
+impl Drop for FileLock {
+    /// Closing would not release it while a child process that has not reached exec shares the descriptor.
+    fn drop(&mut self) {
+        let _released_at_close = self.0.unlock();
     }
 }
 
@@ -389,6 +459,32 @@ impl DiskFile for RealFile {
         self.advise(range, libc::POSIX_FADV_DONTNEED)
     }
 
+    fn allocated(&self) -> io::Result<u64> {
+        Ok(self.file.metadata()?.blocks() * 512)
+    }
+
+    fn allocate(&self, range: Range<u64>) -> io::Result<()> {
+        let length = range.end.saturating_sub(range.start).max(1);
+        match retry_on_intr(|| fallocate(&*self.file, FallocateFlags::KEEP_SIZE, range.start, length)) {
+            Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(()),
+            allocated => Ok(allocated?),
+        }
+    }
+
+    /// The C library writes the zeroes itself if the file system cannot allocate them.
+    fn extend_allocated(&self, length: u64) -> io::Result<()> {
+        let length = libc::off_t::try_from(length).map_err(io::Error::other)?;
+        // SAFETY: the descriptor is open and the call takes no memory of ours.
+        match unsafe { libc::posix_fallocate(self.file.as_raw_fd(), 0, length) } {
+            0 => Ok(()),
+            error => Err(io::Error::from_raw_os_error(error)),
+        }
+    }
+
+    fn is_removed(&self) -> io::Result<bool> {
+        Ok(self.file.metadata()?.nlink() == 0)
+    }
+
     fn prefetch(&self, range: Range<u64>) -> io::Result<()> {
         let step = |from: u64| from..range.end.min(from.saturating_add(PREFETCH_STEP as u64));
         range
@@ -413,6 +509,18 @@ mod tests {
         let held = RealDisk.lock(&path).expect("free");
         let refused = RealDisk.lock(&path).map(|_| ()).expect_err("held");
         assert_eq!(refused.kind(), io::ErrorKind::WouldBlock);
+        drop(held);
+        RealDisk.lock(&path).expect("free again");
+    }
+
+    #[test]
+    fn a_lock_ends_although_a_child_shares_its_descriptor() {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let path = dir.path().join("LOCK");
+        let held = RealDisk.lock(&path).expect("free");
+        let _inherited =
+            held.downcast_ref::<FileLock>().expect("a lock").0.try_clone().expect("a descriptor");
+
         drop(held);
         RealDisk.lock(&path).expect("free again");
     }

@@ -309,6 +309,11 @@ impl Disk for SimDisk {
         self.names.lock().live.remove(path).map(|_| ()).ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
+    fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
+        self.names.lock().live.retain(|name, _| !name.starts_with(path));
+        Ok(())
+    }
+
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
         let mut names = self.names.lock();
         let below = |name: &Path| name.parent() == Some(path);

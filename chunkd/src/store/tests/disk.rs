@@ -224,6 +224,9 @@ impl Disk for TestDisk {
         self.faults.reach(Point::AfterUnlink);
         Ok(())
     }
+    fn remove_dir_all(&self, _path: &Path) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
         self.faults.take_descriptor()?;
         self.faults.may_hang(path, true);
