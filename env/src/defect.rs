@@ -76,11 +76,37 @@ pub enum Defect {
     AclIgnored,
     /// The leader grants a range that another session's range lease has.
     RangesOverlap,
+    /// A master acknowledges a write to its log before the sync.
+    LogUnsynced,
+    /// A starting master does not write the sync journal back to the log.
+    JournalIgnored,
+    /// A master reuses its sync journal without syncing the log file first.
+    JournalOverwritten,
+    /// A new file gets its name before its contents are synced.
+    ReplacementUnsynced,
+    /// The directory is not synced after a new file has got its name.
+    RenameUnsynced,
+    /// The checksum of a log record does not cover its position.
+    PositionUnchecked,
+    /// A starting master takes any damage in its last log file for a torn write.
+    DamageTruncated,
+    /// A master goes on after a failed sync of its log.
+    FailedSyncIgnored,
+    /// A starting master reads its log from the page cache, which may have what a failed sync has dropped.
+    PageCacheTrusted,
+    /// A checkpoint gets its name before it is synced.
+    CheckpointUnsynced,
+    /// A starting master does not finish the batch in the redo journal.
+    RedoJournalIgnored,
+    /// A master trusts an unsynced state store after a power loss.
+    RebootUnnoticed,
+    /// A master preallocates no blocks for its log.
+    LogSpaceNotHeld,
 }
 
 impl Defect {
     /// All of them.
-    pub const ALL: [Self; 35] = [
+    pub const ALL: [Self; 48] = [
         Self::LateInvalidation,
         Self::NoGrace,
         Self::GrantedTwice,
@@ -116,6 +142,19 @@ impl Defect {
         Self::HolesUnlisted,
         Self::StickyBitIgnored,
         Self::AclIgnored,
+        Self::LogUnsynced,
+        Self::JournalIgnored,
+        Self::JournalOverwritten,
+        Self::ReplacementUnsynced,
+        Self::RenameUnsynced,
+        Self::PositionUnchecked,
+        Self::DamageTruncated,
+        Self::FailedSyncIgnored,
+        Self::PageCacheTrusted,
+        Self::CheckpointUnsynced,
+        Self::RedoJournalIgnored,
+        Self::RebootUnnoticed,
+        Self::LogSpaceNotHeld,
     ];
 }
 

@@ -1,5 +1,6 @@
 //! Disk abstraction: the file operations that dfs needs. All calls block; see [`crate::Env::blocking`].
 
+use crate::defect::{self, Defect};
 use rustix::fs::{FallocateFlags, IFlags, fallocate, fstatfs, ioctl_getflags, ioctl_setflags};
 use rustix::io::{Errno, retry_on_intr};
 use std::fs;
@@ -105,9 +106,14 @@ pub trait Disk: Send + Sync + 'static {
 
         let file = self.open(&temporary, OpenMode::CreateNew)?;
         file.write_all_at(bytes, 0)?;
-        file.sync_data()?;
+        if !defect::has(Defect::ReplacementUnsynced) {
+            file.sync_data()?;
+        }
 
         self.rename(&temporary, path)?;
+        if defect::has(Defect::RenameUnsynced) {
+            return Ok(());
+        }
         self.sync_dir(path.parent().ok_or_else(|| io::Error::other("a file has a directory"))?)
     }
 }

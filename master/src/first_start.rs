@@ -10,6 +10,7 @@
 
 use crate::storage::{founding_marker, identity};
 use crate::{Config, StartError};
+use dfs_env::disk::RealDisk;
 use dfs_env::mountinfo;
 use dfs_transport::tls::authority::SPARE_SEEDS_DIR;
 use dfs_transport::tls::private_file::PrivateFile;
@@ -38,11 +39,11 @@ pub fn record(config: &Config) -> Result<(), StartError> {
         }
     };
 
-    let _lock = identity::lock(&config.data)?;
-    identity::refuse_foreign(&config.data)?;
+    let _lock = identity::lock(&RealDisk, &config.data)?;
+    identity::refuse_foreign(&RealDisk, &config.data)?;
 
     // The marker comes first, so that a first start that fails can be repeated.
-    let recorded = founding_marker::create(&config.data).and_then(|()| record.commit(RECORD));
+    let recorded = founding_marker::create(&RealDisk, &config.data).and_then(|()| record.commit(RECORD));
     recorded.map_err(|error| StartError::Failed(format!("cannot record the first start: {error}")))
 }
 

@@ -17,10 +17,9 @@ use tracing_subscriber::{EnvFilter, Layer, Registry, reload};
 /// The filter for the debug messages of dfs, without those of its libraries.
 pub const DEBUG: &str = "info,dfs=debug";
 /// What libraries log at `info` or above without cause for concern. openraft writes about 40 lines a second
-/// while a master is down, raft_log one for nearly every sync, and fuser one for each reply that the kernel
-/// does not expect, as after a takeover. lsm_tree logs an error when the master interrupts a compaction.
-const NOISY: [&str; 4] =
-    ["openraft", "raft_log::raft_log::state_machine::payload_cache", "fuser", "lsm_tree"];
+/// while a master is down, and fuser one for each reply that the kernel does not expect, as after a takeover.
+/// lsm_tree logs an error when the master interrupts a compaction.
+const NOISY: [&str; 3] = ["openraft", "fuser", "lsm_tree"];
 
 /// A log filter in the syntax of `RUST_LOG`.
 pub struct Filter {

@@ -4,8 +4,8 @@
 use crate::bandwidth;
 use crate::group::{Change, Group};
 use crate::seeds::Report;
+use crate::storage::SimStorage;
 use crate::workload::Violation;
-use dfs_master::storage::SimStorage;
 use rand::{RngExt, SeedableRng, rngs::SmallRng, seq::SliceRandom};
 use std::time::Duration;
 

@@ -7,11 +7,11 @@ use crate::disk::SimDisk;
 use crate::env::{Clocks, env};
 use crate::mishaps::Outcome;
 use crate::seeds::Report;
+use crate::storage::SimStorage;
 use crate::workload::Violation;
 use crate::{bucket, forms, world};
 use dfs_client::{Client, ClientConfig, FileSystem};
 use dfs_env::Env;
-use dfs_master::storage::SimStorage;
 use dfs_proto::InodeNo;
 use dfs_proto::v1::tier_command::Action;
 use dfs_proto::v1::tree_query::Topic;
@@ -61,12 +61,13 @@ impl Sites<'_> {
     /// Returns the chunk daemon's disk.
     fn start(&mut self, site: u64, storage: Arc<SimStorage>) -> SimDisk {
         let seed = self.seed;
-        let env = env(&SimDisk::default(), &Clocks::new(seed ^ (site << 8)), seed ^ (site << 8));
+        let env = env(&storage.disk, &Clocks::new(seed ^ (site << 8)), seed ^ (site << 8));
         self.sim.host(format!("master-{site}"), move || {
             let env = env.clone();
             let storage = Arc::clone(&storage);
             async move {
-                let mut config = world::master_config(&env, 1, seed, SESSION_TTL, &masters_of(site), storage);
+                let mut config =
+                    world::master_config(&env, 1, seed, SESSION_TTL, &masters_of(site), &storage);
                 config.listen = masters_of(site).remove(0);
                 config.replicas = 1;
                 let _master = dfs_master::start(env, config).await?;
@@ -77,8 +78,7 @@ impl Sites<'_> {
     }
 
     fn start_clone(&mut self, disk: &SimDisk, has_daemon: bool) -> Outcome<()> {
-        let storage = SimStorage::new();
-        storage.copy_from(&self.original)?;
+        let storage = self.original.copy()?;
         self.start(CLONE, Arc::clone(&storage)).copy_from(disk);
         self.clone = Some(storage);
 

@@ -6,14 +6,13 @@
 
 use crate::bandwidth::Downlink;
 use crate::checkers::i7;
-use crate::disk::SimDisk;
 use crate::env::{Clocks, env};
 use crate::seeds::Report;
+use crate::storage::{DATA, SimStorage};
 use crate::workload::Violation;
 use crate::world;
 use dfs_master::raft::{Node, RaftConfig, RaftStatus};
 use dfs_master::state::{self, Applied, Kv};
-use dfs_master::storage::{SimStorage, Storage};
 use dfs_proto::NodeId;
 use dfs_proto::token::ClusterKey;
 use dfs_proto::v1::{self, system::Op};
@@ -51,10 +50,16 @@ pub struct Load {
     /// Leaders do not read. A read barrier is a heartbeat too, and would hide the lack of others.
     pub no_reads: bool,
     pub acknowledged: Vec<u64>,
-    /// A master that starts with these settings instead of its own, and creates a file system of its own.
-    pub stranger: Option<RaftConfig>,
+    /// A master that starts on this storage instead of its own, and creates a file system of its own.
+    pub stranger: Option<(u64, Arc<SimStorage>)>,
+    /// The feature level to raise the cluster to.
+    pub raise_to: Option<u32>,
+    /// Why masters have stopped by themselves, or not started. None: that is a violation.
+    pub failures: Option<BTreeMap<u64, String>>,
     /// From now on masters start with `bootstrap = false`.
     pub no_bootstrap: bool,
+    /// The feature level at which the cluster begins.
+    level: u32,
     next_row: u64,
     initialized: bool,
     running: BTreeMap<u64, Arc<Node>>,
@@ -64,6 +69,22 @@ impl Load {
     /// The highest term of a running master.
     pub fn highest_term(&self) -> u64 {
         self.running.values().map(|node| node.status().term).max().unwrap_or(0)
+    }
+}
+
+/// What a group begins with.
+pub struct Setup {
+    pub size: u64,
+    /// How many more masters wait to be added.
+    pub spares: u64,
+    pub snapshot_every: u64,
+    pub level: u32,
+    pub reserve_bytes: u64,
+}
+
+impl Setup {
+    pub fn of(size: u64, snapshot_every: u64) -> Self {
+        Self { size, spares: 0, snapshot_every, level: 0, reserve_bytes: 0 }
     }
 }
 
@@ -94,10 +115,20 @@ fn address(id: u64) -> String {
 impl Group<'_> {
     /// Forms a group of `size` masters. `spares` more wait to be added.
     pub fn start(seed: u64, size: u64, spares: u64, snapshot_every: u64) -> Result<Self, Violation> {
+        Self::start_with(seed, &Setup { spares, ..Setup::of(size, snapshot_every) }, |_| ())
+    }
+
+    /// The same. `prepare` gets each master's storage before its first start.
+    pub fn start_with(
+        seed: u64,
+        setup: &Setup,
+        mut prepare: impl FnMut(&SimStorage),
+    ) -> Result<Self, Violation> {
+        let Setup { size, spares, snapshot_every, level, reserve_bytes } = *setup;
         let mut group = Self {
             sim: world::network(seed),
             masters: BTreeMap::new(),
-            load: Rc::default(),
+            load: Rc::new(RefCell::new(Load { level, ..Load::default() })),
             founding: BTreeMap::new(),
             states: i7::States::default(),
             events: Report::new(),
@@ -108,6 +139,8 @@ impl Group<'_> {
         for id in 1..=size + spares {
             let key = ClusterKey::new(b"a key for simulated clusters").expect("long enough");
             let storage = SimStorage::with_sync_time(Duration::from_millis(seed % 3));
+            prepare(&storage);
+
             let peers = if id <= size { 1..=size } else { id..=id };
             let config = RaftConfig {
                 id,
@@ -115,19 +148,19 @@ impl Group<'_> {
                 peers: peers.map(|id| (id, address(id))).collect(),
                 join: id > size,
                 bootstrap: true,
-                dir: "/data".into(),
+                dir: DATA.into(),
                 cluster_id: key.cluster_id(),
                 key,
-                reserve_bytes: 0,
+                reserve_bytes,
                 state_cache_bytes: 0,
                 state_engine: dfs_master::StateEngine::default(),
                 snapshot_every_entries: snapshot_every,
                 heartbeat: RaftConfig::HEARTBEAT,
                 election: (Duration::from_millis(500), Duration::from_millis(1_000)),
-                storage: Storage::Sim(Arc::clone(&storage)),
+                storage: storage.setting(),
             };
 
-            let mut env = env(&SimDisk::default(), &Clocks::new(seed ^ (id << 8)), seed ^ (id << 8));
+            let mut env = env(&storage.disk, &Clocks::new(seed ^ (id << 8)), seed ^ (id << 8));
             group
                 .masters
                 .insert(id, Master { storage, downlink: Downlink::of(&mut env), config: config.clone() });
@@ -198,7 +231,16 @@ impl Group<'_> {
 
     pub fn stop(&mut self, id: u64) {
         self.sim.crash(host(id));
-        self.load.borrow_mut().running.remove(&id);
+        let mut load = self.load.borrow_mut();
+        load.running.remove(&id);
+        if let Some(failures) = &mut load.failures {
+            failures.remove(&id);
+        }
+    }
+
+    /// A master that has started, and was not stopped since. It may have failed.
+    pub fn node(&self, id: u64) -> Option<Arc<Node>> {
+        self.load.borrow().running.get(&id).cloned()
     }
 
     pub fn restart(&mut self, id: u64) {
@@ -206,8 +248,15 @@ impl Group<'_> {
     }
 
     /// Starts a master on a further host. A copy takes no part in the workload.
-    pub fn start_on(&mut self, host: &str, seed: u64, config: RaftConfig, is_copy: bool) {
-        let env = env(&SimDisk::default(), &Clocks::new(seed), seed);
+    pub fn start_on(
+        &mut self,
+        host: &str,
+        seed: u64,
+        config: RaftConfig,
+        storage: &SimStorage,
+        is_copy: bool,
+    ) {
+        let env = env(&storage.disk, &Clocks::new(seed), seed);
         let load = Rc::clone(&self.load);
         if is_copy {
             self.sim.host(host, move || run_stranger(env.clone(), config.clone()));
@@ -218,9 +267,7 @@ impl Group<'_> {
 
     /// A copy of a master's data directory.
     pub fn copy(&self, id: u64) -> Result<Arc<SimStorage>, Violation> {
-        let copy = SimStorage::new();
-        copy.copy_from(&self.masters[&id].storage).map_err(|error| error.to_string())?;
-        Ok(copy)
+        self.masters[&id].storage.copy().map_err(|error| error.to_string())
     }
 
     /// Stops a master and replaces its data directory.
@@ -302,11 +349,24 @@ fn has_rows(id: u64, kv: &dyn Kv, rows: &[u64]) -> Result<(), Violation> {
 
 async fn run_master(env: dfs_env::Env, config: RaftConfig, load: Rc<RefCell<Load>>) -> turmoil::Result {
     let id = config.id;
-    let stranger = load.borrow().stranger.clone().filter(|stranger| stranger.id == id);
-    if let Some(config) = stranger {
-        return run_stranger(env, config).await;
+    let stranger = load.borrow().stranger.clone().filter(|(stranger, _)| *stranger == id);
+    if let Some((_, storage)) = stranger {
+        let env = dfs_env::Env { disk: Arc::new(storage.disk.clone()), ..env };
+        return run_stranger(env, RaftConfig { storage: storage.setting(), ..config }).await;
     }
 
+    let ended = serve(env, config, &load).await;
+    match (ended, &mut load.borrow_mut().failures) {
+        (Err(error), Some(failures)) if !error.to_string().starts_with("I11:") => {
+            failures.insert(id, error.to_string());
+            Ok(())
+        }
+        (ended, _) => ended,
+    }
+}
+
+async fn serve(env: dfs_env::Env, config: RaftConfig, load: &RefCell<Load>) -> turmoil::Result {
+    let id = config.id;
     let config = RaftConfig { bootstrap: !load.borrow().no_bootstrap, ..config };
     let listener = env.net.listen(&config.address).await?;
     let node = Node::start(env, config).await?;
@@ -316,8 +376,8 @@ async fn run_master(env: dfs_env::Env, config: RaftConfig, load: Rc<RefCell<Load
         biased;
         served = server.serve_with_incoming(rpc::incoming(listener)) => Ok(served?),
         reason = node.failed() => Err(reason.into()),
-        violation = read(id, &node, &load) => Err(violation.into()),
-        _ = futures::future::join(write(&node, &load), change_members(&node, &load)) => Ok(()),
+        violation = read(id, &node, load) => Err(violation.into()),
+        _ = futures::future::join(write(&node, load), change_members(&node, load)) => Ok(()),
     }
 }
 
@@ -331,15 +391,15 @@ async fn run_stranger(env: dfs_env::Env, config: RaftConfig) -> turmoil::Result 
     let create = async {
         until_leading(&node).await;
         sleep(pause).await;
-        propose(&node, init(8)).await
+        propose(&node, init(8, 0)).await
     };
     Ok(futures::future::join(server.serve_with_incoming(rpc::incoming(listener)), create).await.0?)
 }
 
 /// The first command of a file system. Each `history` makes a different one.
-fn init(history: u8) -> Op {
+fn init(history: u8, level: u32) -> Op {
     let hash_key = vec![history; 16].into();
-    Op::Init(v1::Init { hash_key, replicas: 1, chunk_size: 1 << 20, ..v1::Init::default() })
+    Op::Init(v1::Init { hash_key, replicas: 1, chunk_size: 1 << 20, level, ..v1::Init::default() })
 }
 
 async fn until_leading(node: &Node) {
@@ -372,9 +432,17 @@ async fn write(node: &Node, load: &RefCell<Load>) {
     loop {
         until_leading(node).await;
         if !load.borrow().initialized {
-            let done = propose(node, init(7)).await.is_some();
+            let level = load.borrow().level;
+            let done = propose(node, init(7, level)).await.is_some();
             load.borrow_mut().initialized |= done;
             continue;
+        }
+
+        let raise_to = load.borrow().raise_to;
+        if let Some(level) = raise_to
+            && propose(node, Op::RaiseLevel(v1::RaiseLevel { level })).await.is_some()
+        {
+            load.borrow_mut().raise_to = None;
         }
 
         let (row, bytes) = {
@@ -387,7 +455,8 @@ async fn write(node: &Node, load: &RefCell<Load>) {
         };
 
         let address = format!("row-{row}:1");
-        let rack = "r".repeat(bytes);
+        // On a disk, zeroes look like sectors that were never written.
+        let rack = if row % 2 == 0 { "\0" } else { "r" }.repeat(bytes);
         let op =
             Op::RegisterNode(v1::RegisterNode { node: row, address, rack, ..v1::RegisterNode::default() });
         if propose(node, op).await.is_some() {

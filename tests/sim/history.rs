@@ -5,11 +5,11 @@
 //! turns, each appends one buffered byte to a file of its own. The two sizes in a snapshot must be those of
 //! one instant between the call and its return.
 
+use crate::storage::SimStorage;
 use crate::workload::{Model, Violation, Workload, during, list, read_whole};
 use dfs_client::history::History;
 use dfs_client::{Client, FileSystem};
 use dfs_master::state::{cluster_row, release};
-use dfs_master::storage::SimStorage;
 use dfs_proto::InodeNo;
 use dfs_proto::v1::tree_change::Op;
 use dfs_proto::v1::{CreateSnapshot, Cred, Quota, TreeReport};

@@ -29,6 +29,7 @@ mod history;
 mod idle;
 mod limits;
 mod linear;
+mod master_disks;
 mod mirrors;
 mod mishaps;
 mod operator;
@@ -44,6 +45,7 @@ mod seals;
 mod seeds;
 mod shared;
 mod slow_link;
+mod storage;
 mod strangers;
 mod strikes;
 mod tenants;
@@ -81,6 +83,7 @@ const POWER_SEEDS: Count = Count { full: 25, short: 5 };
 /// One seed in six sends a change again after its bytes. The first five from here include several.
 const POWER_FIRST_SEED: u64 = 36;
 const MASTER_SEEDS: Count = Count { full: 40, short: 2 };
+const MASTER_DISK_SEEDS: Count = Count { full: 500, short: 8 };
 const WIPE_SEEDS: Count = Count { full: 200, short: 8 };
 const STRANGER_SEEDS: Count = Count { full: 500, short: 4 };
 const ROLLBACK_SEEDS: Count = Count { full: 50, short: 4 };
@@ -120,7 +123,9 @@ enum Scenario {
     Power,
     /// As `World`, with faults of the masters only, among them empty disks and slow links.
     Masters,
-    /// A Raft group alone, whose masters lose their disks.
+    /// A Raft group alone, under every fault of its disks.
+    MasterDisks,
+    /// The same, whose masters lose their disks.
     Wipes,
     /// The same, with older copies of their directories.
     Rollbacks,
@@ -173,7 +178,7 @@ enum Scenario {
 }
 
 impl Scenario {
-    const ALL: [Self; 32] = [
+    const ALL: [Self; 33] = [
         Self::World,
         Self::Late,
         Self::Shared,
@@ -181,6 +186,7 @@ impl Scenario {
         Self::Ranges,
         Self::Power,
         Self::Masters,
+        Self::MasterDisks,
         Self::Wipes,
         Self::Rollbacks,
         Self::Strangers,
@@ -218,6 +224,7 @@ impl Scenario {
             Self::Failovers => shared::run(seed, Mix::Everything, faults::Plan::failovers),
             Self::Power => power::run(seed),
             Self::Masters => world::run(seed, faults::Plan::masters),
+            Self::MasterDisks => master_disks::run(seed),
             Self::Wipes => amnesia::wipes(seed),
             Self::Rollbacks => amnesia::rollbacks(seed),
             Self::Strangers => strangers::run(seed),
@@ -259,6 +266,7 @@ impl Scenario {
             Self::Clones => "a_clone_and_its_original_spare_each_others_objects",
             Self::Power => "what_was_synced_survives_power_cuts",
             Self::Masters => "files_survive_wiped_and_throttled_masters",
+            Self::MasterDisks => "a_master_recovers_what_it_acknowledged_or_refuses_to_start",
             Self::Wipes => "a_wiped_master_forms_no_majority_with_a_former_leader",
             Self::Rollbacks => "a_master_that_went_back_in_time_loses_nothing",
             Self::Strangers => "no_stranger_takes_the_place_of_a_master",
@@ -312,7 +320,7 @@ fn no_seed_breaks_an_invariant() {
     ]);
 
     // A few seeds hit these only by chance. In the gate, the power cuts cover them.
-    let is_rare = |what| [LOST_NAME, "crash lost a log entry"].contains(&what);
+    let is_rare = |what| [LOST_NAME, strikes::MASTER_WRITE_LOST].contains(&what);
     seeds::covering(
         Scenario::World,
         seeds::chosen_from(FIRST_SEED, SEEDS),
@@ -322,7 +330,7 @@ fn no_seed_breaks_an_invariant() {
 
 #[test]
 fn what_was_synced_survives_power_cuts() {
-    let must = ["crash lost a log entry", "crash lost a state", "crash lost a write", "crash tore a write"];
+    let must = [strikes::MASTER_WRITE_LOST, "crash lost a state", "crash lost a write", "crash tore a write"];
     let report = seeds::covering(
         Scenario::Power,
         seeds::chosen_from(POWER_FIRST_SEED, POWER_SEEDS),
@@ -408,6 +416,11 @@ fn files_survive_wiped_and_throttled_masters() {
         seeds::chosen(MASTER_SEEDS),
         [strikes::MASTER_WIPED, strikes::THROTTLED],
     );
+}
+
+#[test]
+fn a_master_recovers_what_it_acknowledged_or_refuses_to_start() {
+    seeds::covering(Scenario::MasterDisks, seeds::chosen(MASTER_DISK_SEEDS), master_disks::MUST);
 }
 
 #[test]
@@ -522,6 +535,19 @@ fn shows(defect: Defect) -> (Scenario, &'static str, u64) {
         Defect::AnswersLost => (Scenario::World, "I7:", 1),
         Defect::PreparedDropped => (Scenario::Power, "I8:", 2),
         Defect::PurgedEarly => (Scenario::World, "no readable checkpoint", 2),
+        Defect::LogUnsynced => (Scenario::MasterDisks, "I25:", 1),
+        Defect::JournalIgnored => (Scenario::MasterDisks, "I25:", 1),
+        Defect::JournalOverwritten => (Scenario::MasterDisks, "I25:", 1),
+        Defect::ReplacementUnsynced => (Scenario::MasterDisks, "I25:", 1),
+        Defect::RenameUnsynced => (Scenario::MasterDisks, "I25:", 1),
+        Defect::PositionUnchecked => (Scenario::MasterDisks, "I25:", 1),
+        Defect::DamageTruncated => (Scenario::MasterDisks, "I25:", 1),
+        Defect::FailedSyncIgnored => (Scenario::MasterDisks, "I25:", 1),
+        Defect::PageCacheTrusted => (Scenario::MasterDisks, "I25:", 1),
+        Defect::CheckpointUnsynced => (Scenario::MasterDisks, "I25:", 1),
+        Defect::LogSpaceNotHeld => (Scenario::MasterDisks, "I25:", 1),
+        Defect::RedoJournalIgnored => (Scenario::MasterDisks, "I7:", 1),
+        Defect::RebootUnnoticed => (Scenario::MasterDisks, "I7:", 1),
         Defect::WipedMasterCounts => (Scenario::Wipes, "I11:", 1),
         Defect::RollbackUnnoticed => (Scenario::Rollbacks, "I11:", 1),
         Defect::ForeignLogAccepted => (Scenario::Strangers, "I21:", 1),
@@ -580,6 +606,7 @@ fn a_seed_run_twice_does_the_same_twice() {
         (Scenario::Shared, HISTORIES_FIRST_SEED),
         (Scenario::Power, POWER_FIRST_SEED),
         (Scenario::Wipes, 2),
+        (Scenario::MasterDisks, 1),
     ] {
         let first = seeds::once(scenario, seed).unwrap_or_else(|why| panic!("{why}"));
         assert_eq!(Ok(first), seeds::one(scenario, None, seed), "{scenario:?}");

@@ -5,13 +5,13 @@
 use crate::chunks;
 use crate::disk::SimDisk;
 use crate::seeds::Report;
+use crate::storage::SimStorage;
 use crate::strikes::Master;
 use crate::workload::{Model, Violation, Workload, verify_dir};
 use crate::world;
 use dfs_client::{Client, ClientConfig};
 use dfs_env::Env;
 use dfs_master::state;
-use dfs_master::storage::SimStorage;
 use dfs_proto::v1::admin_client::AdminClient;
 use dfs_proto::v1::backups_client::BackupsClient;
 use dfs_proto::v1::maintenance_client::MaintenanceClient;

@@ -1,9 +1,9 @@
 //! Chunks that are sealed while their client appends to them: commits that are on their way are refused then,
 //! and so is whatever was sent to come after them.
 
+use crate::storage::SimStorage;
 use dfs_client::Client;
 use dfs_master::state;
-use dfs_master::storage::SimStorage;
 use dfs_proto::v1::{Cred, SealChunk, hold};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use std::sync::Arc;

@@ -4,8 +4,8 @@
 use crate::bandwidth::SLOW;
 use crate::group::{Group, host};
 use crate::seeds::Report;
+use crate::storage::SimStorage;
 use crate::workload::Violation;
-use dfs_master::storage::SimStorage;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use std::time::Duration;
 

@@ -2,10 +2,10 @@
 
 use crate::group::{Change, Group, host};
 use crate::seeds::Report;
+use crate::storage::SimStorage;
 use crate::workload::Violation;
 use dfs_master::raft::RaftConfig;
 use dfs_master::state;
-use dfs_master::storage::{SimStorage, Storage};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -49,8 +49,7 @@ fn found_again(group: &mut Group<'_>, is_apart: bool) -> Result<(), Violation> {
     must_write(group)?;
 
     let disk = SimStorage::new();
-    let config = RaftConfig { storage: Storage::Sim(Arc::clone(&disk)), ..group.masters[&1].config.clone() };
-    group.load.borrow_mut().stranger = Some(config);
+    group.load.borrow_mut().stranger = Some((1, Arc::clone(&disk)));
     group.split(if is_apart { &[1] } else { &[] });
     group.restart(1);
     group.run_for(PHASE / 4)?;
@@ -91,10 +90,10 @@ fn run_copy(group: &mut Group<'_>, seed: u64) -> Result<(), Violation> {
     let disk = group.copy(id)?;
     let original = group.masters[&id].config.clone();
     let address = if seed % 2 == 1 { original.address.clone() } else { "copy:7100".to_owned() };
-    let config = RaftConfig { address, storage: Storage::Sim(Arc::clone(&disk)), ..original };
+    let config = RaftConfig { address, storage: disk.setting(), ..original };
     group.split(&[cut_off]);
     // The original's seed would give the copy the same random numbers.
-    group.start_on("copy", seed ^ (1 << 32), config, true);
+    group.start_on("copy", seed ^ (1 << 32), config, &disk, true);
     for other in [leader.id, follower] {
         group.sim.partition("copy", host(other));
     }
@@ -122,7 +121,8 @@ fn move_master(group: &mut Group<'_>, seed: u64) -> Result<(), Violation> {
     let config = RaftConfig { address: "moved:7100".to_owned(), ..group.masters[&id].config.clone() };
     group.count(MOVED);
     group.stop(id);
-    group.start_on("moved", seed ^ (2 << 32), config, false);
+    let disk = Arc::clone(&group.masters[&id].storage);
+    group.start_on("moved", seed ^ (2 << 32), config, &disk, false);
     must_write(group)?;
     group.settle()?;
 

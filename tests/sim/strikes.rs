@@ -6,10 +6,10 @@ use crate::chunks::{self, chunk_of, is_sealed};
 use crate::disk::{Losses, SimDisk};
 use crate::env::Clocks;
 use crate::faults::{Fault, Plan};
+use crate::storage::{Crashed, SimStorage};
 use crate::workload::Violation;
 use crate::world::FAULTS_END;
 use dfs_master::state;
-use dfs_master::storage::SimStorage;
 use dfs_proto::ChunkId;
 use rand::{Rng, RngExt, SeedableRng, rngs::SmallRng};
 use std::collections::BTreeMap;
@@ -90,7 +90,7 @@ pub const MUST: [&str; 10] = [
     "crash lost a write",
     "crash tore a write",
     "crash lost a name",
-    "crash lost a log entry",
+    MASTER_WRITE_LOST,
     "crash lost a state",
     "a bit flipped",
     "a snapshot was damaged",
@@ -99,6 +99,7 @@ pub const MUST: [&str; 10] = [
     "everything lost its power",
 ];
 
+pub const MASTER_WRITE_LOST: &str = "crash lost a master's write";
 pub const MASTER_WIPED: &str = "a master's disk was emptied";
 pub const THROTTLED: &str = "a master's link was limited";
 
@@ -111,6 +112,13 @@ impl Damage {
         self.count("crash lost a write", lost.writes_lost);
         self.count("crash tore a write", lost.writes_torn);
         self.count("crash lost a name", lost.names_lost);
+    }
+
+    fn crash_of_master(&mut self, crashed: std::io::Result<Crashed>) -> Result<(), Violation> {
+        let crashed = crashed.map_err(|error| format!("a simulated storage cannot be read: {error}"))?;
+        self.count(MASTER_WRITE_LOST, crashed.files.writes_lost);
+        self.count("crash lost a state", crashed.state_lost.into());
+        Ok(())
     }
 }
 
@@ -172,7 +180,7 @@ pub fn cut_power(
 ) -> Result<(), Violation> {
     for master in &cluster.masters {
         sim.crash(master.host.as_str());
-        crash_master(&master.storage, random, damage)?;
+        damage.crash_of_master(master.storage.cut_power(random))?;
     }
     for machine in &cluster.machines {
         sim.crash(machine.host.as_str());
@@ -186,15 +194,6 @@ pub fn cut_power(
 pub fn restore_power(sim: &mut turmoil::Sim<'_>, cluster: &Cluster) {
     cluster.masters.iter().for_each(|master| sim.bounce(master.host.as_str()));
     cluster.machines.iter().for_each(|machine| sim.bounce(machine.host.as_str()));
-}
-
-fn crash_master(storage: &SimStorage, random: &mut SmallRng, damage: &mut Damage) -> Result<(), Violation> {
-    let crashed = storage
-        .crash(&mut || random.next_u64())
-        .map_err(|error| format!("a simulated storage cannot be read: {error}"))?;
-    damage.count("crash lost a log entry", crashed.entries_lost);
-    damage.count("crash lost a state", u64::from(crashed.state_lost));
-    Ok(())
 }
 
 struct Striker<'c> {
@@ -235,7 +234,7 @@ impl Striker<'_> {
             Fault::Rot { host } => disk(host)
                 .is_some_and(|disk| disk.any(|path, bytes| chunk_of(path).is_some() && is_sealed(bytes))),
             Fault::RotSnapshot { host, .. } => {
-                self.cluster.storage(host).is_some_and(SimStorage::has_spare_snapshot)
+                self.cluster.storage(host).is_some_and(|storage| storage.checkpoint_files().len() > 1)
             }
             _ => true,
         }
@@ -256,16 +255,15 @@ impl Striker<'_> {
                     self.damage.crash(disk.crash(self.random.next_u64()));
                 }
                 if let Some(storage) = self.cluster.storage(host) {
-                    crash_master(storage, &mut self.random, &mut self.damage)?;
+                    self.damage.crash_of_master(storage.crash(&mut self.random))?;
                 }
             }
             Fault::RotSnapshot { host, .. } => {
                 sim.crash(host.as_str());
                 if let Some(storage) = self.cluster.storage(host) {
-                    crash_master(storage, &mut self.random, &mut self.damage)?;
-                    let random = &mut self.random;
+                    self.damage.crash_of_master(storage.cut_power(&mut self.random))?;
                     let rotten = storage
-                        .rot_snapshot(&mut || random.next_u64())
+                        .rot_checkpoint(&mut self.random)
                         .map_err(|error| format!("a simulated storage cannot be read: {error}"))?;
                     self.damage.count("a snapshot was damaged", u64::from(rotten));
                 }
@@ -308,7 +306,7 @@ impl Striker<'_> {
             Fault::Slow { host, .. } => self.slow_down(host, true),
             Fault::Full { host, .. } => drop(self.cluster.disk(host).map(|disk| disk.fill(true))),
             Fault::LogFails { host, .. } => {
-                self.cluster.storage(host).iter().for_each(|storage| storage.fail_syncs(true));
+                self.cluster.storage(host).iter().for_each(|storage| storage.disk.fail_syncs(true));
             }
             Fault::ClockJump { host, by_ms } => {
                 self.cluster.clocks(host).iter().for_each(|clocks| clocks.jump(*by_ms));
@@ -397,7 +395,7 @@ impl Striker<'_> {
                 self.damage.count("a full disk refused a write", refused);
             }
             Fault::LogFails { host, .. } => {
-                self.cluster.storage(host).iter().for_each(|storage| storage.fail_syncs(false));
+                self.cluster.storage(host).iter().for_each(|storage| storage.disk.fail_syncs(false));
                 sim.bounce(host.as_str());
             }
             Fault::Partition { a, b, .. } => sim.repair(a.as_str(), b.as_str()),

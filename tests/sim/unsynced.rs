@@ -6,8 +6,8 @@
 
 use crate::linear::Event;
 use crate::shared::{File, FileOp};
+use crate::storage::SimStorage;
 use dfs_master::state;
-use dfs_master::storage::SimStorage;
 use dfs_proto::SessionId;
 use std::sync::Arc;
 use std::time::Duration;

@@ -6,8 +6,8 @@
 //! programs see it; the checker in `checkers/i6.rs` counts what the masters applied.
 
 use crate::seals::Seals;
+use crate::storage::SimStorage;
 use dfs_client::{Client, OpenFlags, Privileges};
-use dfs_master::storage::SimStorage;
 use dfs_proto::InodeNo;
 use dfs_proto::v1::{Attr, Create, Cred, Kind, SetAttr};
 use rand::{Rng, RngExt, SeedableRng, rngs::SmallRng};

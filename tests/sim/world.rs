@@ -8,12 +8,12 @@ use crate::disk::SimDisk;
 use crate::env::{Clocks, env};
 use crate::faults::Plan;
 use crate::seeds::Report;
+use crate::storage::SimStorage;
 use crate::strikes::{self, Cluster, Machine, Master};
 use crate::workload::{Model, Violation, Workload, verify_dir};
 use crate::{encryption, ghost, history};
 use dfs_client::{Client, ClientConfig};
 use dfs_env::Disk;
-use dfs_master::storage::{SimStorage, Storage};
 use dfs_proto::token::ClusterKey;
 use dfs_proto::units::ByteSize;
 use dfs_proto::{ByteOffset, InodeNo};
@@ -248,7 +248,7 @@ pub fn start_master_with(
     // In every third world a sync takes no time: then more is done.
     let storage = SimStorage::with_sync_time(Duration::from_millis(seed % 3));
     let clocks = Clocks::new(seed ^ (id << 8));
-    let mut env = env(&SimDisk::default(), &clocks, seed ^ (id << 8));
+    let mut env = env(&storage.disk, &clocks, seed ^ (id << 8));
     let downlink = Downlink::of(&mut env);
     let host = format!("master-{id}");
     let kept = Arc::clone(&storage);
@@ -258,7 +258,7 @@ pub fn start_master_with(
         let storage = Arc::clone(&kept);
         let group = group.clone();
         async move {
-            let mut config = master_config(&env, id, seed, session_ttl, &group, storage);
+            let mut config = master_config(&env, id, seed, session_ttl, &group, &storage);
             adjust(&mut config);
             let _master = dfs_master::start(env, config).await?;
             std::future::pending::<()>().await;
@@ -275,7 +275,7 @@ pub fn master_config(
     seed: u64,
     session_ttl: Duration,
     group: &[String],
-    storage: Arc<SimStorage>,
+    storage: &SimStorage,
 ) -> dfs_master::Config {
     let listen = format!("master-{id}:{MASTER_PORT}");
     let mut config = dfs_master::Config::new(id, &listen, Path::new("/data"), key());
@@ -291,7 +291,7 @@ pub fn master_config(
     config.authentication = authentication::mode(seed);
     config.raft_heartbeat_ms = 100;
     config.raft_election_ms = 500;
-    config.storage = Storage::Sim(storage);
+    config.storage = storage.setting();
     config
 }
 

@@ -1,14 +1,12 @@
 //! Fuzzing entry points for the decoders of messages, checkpoints and the log (tests/fuzz).
 
 use super::codec::{self, Body, Envelope};
-use super::log::disk::DiskLog;
+use super::log::LogStore;
 use super::types::Entry;
 use crate::storage::checkpoint::CheckpointData;
-use crate::storage::disk_reserve::DiskReserve;
 use crate::storage::raft_meta;
 use prost::Message;
 use std::path::Path;
-use std::sync::Arc;
 
 /// Decodes a message between masters into openraft's types.
 pub fn envelope(bytes: &[u8]) {
@@ -44,9 +42,9 @@ pub fn log(dir: &Path, bytes: &[u8]) {
     std::fs::create_dir_all(dir).expect("a directory");
     // The name that the first file gets.
     std::fs::write(dir.join("r-00_000_000_000_000_000_000.wal"), bytes).expect("written");
-    if let Ok(log) = DiskLog::open(dir, &Arc::new(DiskReserve::unlimited())) {
+    if let Ok(log) = LogStore::open_offline(dir) {
         let (_, last) = log.ends().expect("open");
-        let entries = log.read(0, u64::MAX, usize::MAX).expect("readable");
+        let entries = log.read(0..u64::MAX, usize::MAX).expect("readable");
         assert_eq!(entries.last().map(|(id, _)| *id), last.filter(|_| !entries.is_empty()));
         log.close();
     }

@@ -65,7 +65,7 @@ pub struct RaftConfig {
     pub join: bool,
     /// Whether an empty data directory is enough to form a cluster. Otherwise it needs the founding marker.
     pub bootstrap: bool,
-    /// The data directory; not used with simulated storage.
+    /// The data directory.
     pub dir: PathBuf,
     /// The cluster id, derived from the cluster key.
     pub cluster_id: String,
@@ -74,7 +74,7 @@ pub struct RaftConfig {
     pub reserve_bytes: u64,
     /// Memory for the state store's cache.
     pub state_cache_bytes: u64,
-    /// Not used with simulated storage.
+    /// Not used with a simulated state store.
     pub state_engine: StateEngine,
     /// The number of applied entries between two checkpoints. A large state is written less often.
     pub snapshot_every_entries: u64,

@@ -1,4 +1,4 @@
-//! The log purger: syncs a trusted state store, purges the log, and deletes checkpoints that nobody needs.
+//! The log purger: syncs a trusted state store, purges the log, and deletes the files that nobody needs.
 //!
 //! openraft purges only what its snapshot covers, and sends that snapshot to a follower that is behind the
 //! log. Here its snapshot is a [`Floor`]: a log id without data. Any checkpoint at or after the floor serves
@@ -99,6 +99,11 @@ impl LogPurger {
                 && purge(&raft, floor).await.is_none()
             {
                 return Ok(());
+            }
+
+            let log = self.log.clone();
+            if let Err(error) = self.shared.env.blocking(move || log.remove_purged_files()).await {
+                tracing::warn!(%error, "cannot delete a purged file of the Raft log");
             }
 
             let synced = self.synced;
@@ -203,7 +208,11 @@ async fn purge(raft: &Raft, floor: LogId) -> Option<()> {
         raft.trigger().snapshot().await.ok()?;
         drop(tokio::time::timeout(INTERVAL, metrics.wait_for(|now| now.snapshot >= Some(floor))).await);
     }
-    raft.trigger().purge_log(floor.index).await.ok()
+
+    // The files can be removed once it has. It may wait for entries that are on their way to a follower.
+    raft.trigger().purge_log(floor.index).await.ok()?;
+    drop(tokio::time::timeout(INTERVAL, metrics.wait_for(|now| now.purged >= Some(floor))).await);
+    Some(())
 }
 
 /// Deletes the checkpoints that the synced store covers and that no receiver can use. Blocks.

@@ -4,7 +4,7 @@
 use super::Standing;
 use super::checkpointer::{snapshot_what_the_log_lacks, write_checkpoints};
 use super::leadership::{LeadershipWatcher, PublishedLeadership};
-use super::log::LogStore;
+use super::log::{LogState, LogStore};
 use super::log_purger::LogPurger;
 use super::membership::admission_after_disk_loss::Admission;
 use super::membership::relocation::Announcer;
@@ -28,7 +28,7 @@ use super::{Leadership, Member, NotLeader, RaftConfig, RaftStatus};
 use crate::commands::{Command, Outcome};
 use crate::state::Kv;
 use crate::storage::disk_reserve::{self, SpaceLevel};
-use crate::storage::identity::{DirLock, KnownLevel};
+use crate::storage::identity::DirLock;
 use crate::storage::raft_meta;
 use crate::storage::start_error::StartError;
 use crate::storage::state_store::cache_stats::CacheHits;
@@ -36,12 +36,11 @@ use dfs_env::Env;
 use dfs_proto::limits;
 use dfs_proto::v1::raft_server::RaftServer;
 use futures::FutureExt;
-use openraft::storage::RaftLogStorage;
 use openraft::{Config, SnapshotPolicy};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -62,8 +61,8 @@ pub struct QueuedProposal(oneshot::Receiver<Result<Outcome, NotLeader>>);
 pub struct Node {
     pub id: u64,
     pub(crate) address: String,
-    /// The data directory; None with simulated storage.
-    pub dir: Option<PathBuf>,
+    /// The data directory.
+    pub(crate) dir: PathBuf,
     pub(crate) raft: Raft,
     pub(crate) auth: Auth,
     env: Env,
@@ -98,20 +97,14 @@ impl Node {
     pub async fn start(env: Env, config: RaftConfig) -> Result<Arc<Self>, StartError> {
         let settings = Arc::new(raft_settings(&env, &config)?);
         let opened = open(&env, &config).await?;
-        let Opened { log, store, snapshots, joining, group, disk_reserve, lock } = opened;
+        let Opened { log, store, snapshots, joining, group, level, disk_reserve, lock } = opened;
         let failed = |error: &dyn std::fmt::Display| StartError::Failed(error.to_string().replace('\n', " "));
-        let (_, last) = log.ends().map_err(|error| failed(&error))?;
-        let empty = joining.active() && last.is_none() && lock.is_some();
-        let dir = lock.is_some().then(|| config.dir.clone());
+        let LogState { vote, last, committed, .. } = log.state().map_err(|error| failed(&error))?;
         let lead = Arc::new(PublishedLeadership::default());
-        if let Some(dir) = &dir {
-            displacement::resume(dir, &lead).map_err(|error| failed(&error))?;
-        }
+        displacement::resume(&*env.disk, &config.dir, &lead).map_err(|error| failed(&error))?;
 
-        let level = KnownLevel::open(dir.as_deref());
-        let level = Arc::new(level.map_err(|error| failed(&error))?);
-        log.follow_level(Arc::clone(&level));
-        let group = Group::new(group, config.dir.clone(), empty).with_level(Arc::clone(&level));
+        let empty = (joining.active() && last.is_none()).then(|| (Arc::clone(&env.disk), config.dir.clone()));
+        let group = Group::new(group, empty).with_level(Arc::clone(&level));
         let shared = ReplicaState::new(
             env.clone(),
             config.cluster_id.clone(),
@@ -123,7 +116,6 @@ impl Node {
         );
         let shared = shared.and_then(|shared| shared.with_level(level));
         let shared = Arc::new(shared.map_err(|error| failed(&error))?);
-        let committed = log.committed().map_err(|error| failed(&error))?;
         let synced = if shared.store.is_durable() { shared.applied_index() } else { 0 };
         replay(log.clone(), &shared, committed).await.map_err(|error| failed(&error))?;
         snapshot_what_the_log_lacks(&log, &shared).await.map_err(|error| failed(&error))?;
@@ -131,14 +123,14 @@ impl Node {
             .map_err(|error| failed(&error))?;
         shared.blocking(checkpoint_receiver::recover).await.map_err(|error| failed(&error))?;
         let marks = MarksFile::load(&env, &config, Arc::clone(&shared.marks));
-        let vote = log.clone().read_vote().await.map_err(|error| failed(&error))?.unwrap_or_default();
+        let vote = vote.unwrap_or_default();
         let start = Position { vote, last: last.max(shared.applied().0) };
         if shared.joining.is_admitted() && shared.rollback.arm(start) {
             shared.elections.bar(Bar::Starting);
         }
 
         let is_catching_up = shared.joining.active() && start != Position::default();
-        if bootstrap::may_form(&config) && config.peers.len() == 1 && !is_catching_up {
+        if bootstrap::may_form(&*env.disk, &config) && config.peers.len() == 1 && !is_catching_up {
             shared.history.set_founds_alone();
         }
 
@@ -231,7 +223,7 @@ impl Node {
         Ok(Arc::new(Self {
             id: config.id,
             address: config.address,
-            dir,
+            dir: config.dir,
             raft,
             auth,
             env,
@@ -249,7 +241,7 @@ impl Node {
             sole_voter,
             failure,
             tasks: Mutex::new(tasks),
-            lock: Mutex::new(lock),
+            lock: Mutex::new(Some(lock)),
         }))
     }
 
@@ -375,6 +367,18 @@ impl Node {
     /// The local replica, from which a backup is exported.
     pub fn replica(&self) -> &Arc<ReplicaState> {
         &self.shared
+    }
+
+    /// The data directory, for temporary files. None: it is simulated.
+    #[must_use]
+    pub fn scratch_dir(&self) -> Option<&Path> {
+        self.shared.store.is_real().then_some(&self.dir)
+    }
+
+    /// The durable log. Only read it.
+    #[must_use]
+    pub fn log(&self) -> &LogStore {
+        &self.log
     }
 
     /// The applied state. Only read it.
@@ -510,7 +514,10 @@ impl Node {
         let log = self.log.clone();
         let store = Arc::clone(&self.shared.store);
         let marks = Arc::clone(&self.marks);
+        let lock = self.lock.lock().take();
         let closing = self.env.blocking(move || {
+            // Closing may outlast the wait for it.
+            let _lock = lock;
             marks.save();
             log.close();
             store.close()
@@ -521,7 +528,6 @@ impl Node {
             Ok(Err(error)) => tracing::warn!(%error, "the state store was not closed cleanly"),
             Err(_) => tracing::warn!("the files were not closed within {CLOSE_TIME:?}"),
         }
-        drop(self.lock.lock().take());
     }
 }
 

@@ -114,11 +114,7 @@ impl ReplicaState {
         snapshot_every: u64,
     ) -> io::Result<Self> {
         let applied = Mutex::new(store.applied()?);
-        let scratch_dir = match &snapshots {
-            Checkpoints::Disk(dir) => Some(dir.clone()),
-            #[cfg(any(test, feature = "sim"))]
-            Checkpoints::Sim(_) => None,
-        };
+        let scratch_dir = store.is_real().then(|| snapshots.dir.clone());
         let exports = Exports::new(scratch_dir, Arc::clone(&disk_reserve));
         let export_number = AtomicU64::new(1);
         let purge = watch::Sender::new(None);

@@ -8,51 +8,44 @@
 
 use super::RaftConfig;
 use super::log::LogStore;
-use super::log::disk::DiskLog;
-#[cfg(any(test, feature = "sim"))]
-use super::log::sim::SimLog;
 use super::voter::high_water_marks;
 use super::voter::joining::Joining;
 use crate::storage::checkpoint::Checkpoints;
 use crate::storage::disk_reserve::DiskReserve;
-use crate::storage::files::{invalid, sync_dir};
+use crate::storage::files::invalid;
+use crate::storage::identity::KnownLevel;
 use crate::storage::raft_meta::Vote;
-#[cfg(any(test, feature = "sim"))]
-use crate::storage::sim::SimStorage;
 use crate::storage::start_error::StartError;
 use crate::storage::state_store::StateStore;
 use crate::storage::state_store::opening::{self, StoreOptions};
 use crate::storage::state_store::sled_trust::RebuildReason;
 use crate::storage::{Storage, identity, join_marker};
-use dfs_env::Env;
-use std::path::Path;
+use dfs_env::disk::if_exists;
+use dfs_env::{Disk, Env};
+use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::{fs, io};
 
 pub(super) async fn open(env: &Env, config: &RaftConfig) -> Result<Opened, StartError> {
-    let others = may_have_others(config);
-    match &config.storage {
-        #[cfg(any(test, feature = "sim"))]
-        Storage::Sim(storage) => open_sim(storage, &config.cluster_id, config.id, others),
-        Storage::Disk => {
-            let disks = env.clone();
-            let dir = config.dir.clone();
-            let cluster = config.cluster_id.clone();
-            let id = config.id;
-            let options =
-                StoreOptions { engine: Some(config.state_engine), cache_bytes: config.state_cache_bytes };
-            let reserve = config.reserve_bytes;
-            env.blocking(move || Ok(open_disk(&disks, &dir, &cluster, id, others, options, reserve)))
-                .await
-                .unwrap_or_else(|error| Err(StartError::Failed(error.to_string())))
-        }
-    }
+    let directory = DataDirectory {
+        path: config.dir.clone(),
+        cluster: config.cluster_id.clone(),
+        node: config.id,
+        has_others: may_have_others(&*env.disk, config),
+        store: StoreOptions { engine: Some(config.state_engine), cache_bytes: config.state_cache_bytes },
+        reserve_bytes: config.reserve_bytes,
+        storage: config.storage.clone(),
+    };
+
+    let opener = env.clone();
+    let opened = env.blocking(move || Ok(directory.open(&opener))).await;
+    opened.unwrap_or_else(|error| Err(StartError::Failed(error.to_string())))
 }
 
 /// Whether other masters may have what this one's data directory lacks.
-fn may_have_others(config: &RaftConfig) -> bool {
-    let has = |name| matches!(config.storage, Storage::Disk) && config.dir.join(name).exists();
-    let has_always_been_alone = has("IDENTITY") && !has(high_water_marks::FILE);
+fn may_have_others(disk: &dyn Disk, config: &RaftConfig) -> bool {
+    let has_always_been_alone = identity::exists(disk, &config.dir).unwrap_or(false)
+        && !disk.exists(&config.dir.join(high_water_marks::FILE)).unwrap_or(false);
     config.join || config.peers.len() > 1 || !(config.bootstrap || has_always_been_alone)
 }
 
@@ -76,9 +69,10 @@ pub struct Opened {
     pub joining: Joining,
     /// Which restore or recovery began the group; 0: none.
     pub group: u64,
+    pub level: Arc<KnownLevel>,
     pub disk_reserve: Arc<DiskReserve>,
-    /// Keeps other processes out; None in the simulator.
-    pub lock: Option<identity::DirLock>,
+    /// Keeps other processes out.
+    pub lock: identity::DirLock,
 }
 
 fn failed(dir: &Path) -> impl Fn(io::Error) -> StartError {
@@ -89,141 +83,131 @@ fn failed(dir: &Path) -> impl Fn(io::Error) -> StartError {
     }
 }
 
-/// Opens a data directory. `others`: the cluster has more masters than this one. Blocks, and waits for free
-/// disk space.
-///
-/// # Errors
-/// When it is somebody else's, in use, or damaged beyond what log and snapshots can repair.
-pub fn open_disk(
-    env: &Env,
-    dir: &Path,
-    cluster: &str,
-    node: u64,
-    others: bool,
-    options: StoreOptions,
-    reserve_bytes: u64,
-) -> Result<Opened, StartError> {
-    let identity::Claimed { lock, group } = identity::claim(dir, cluster, node, others)?;
-    let failed = failed(dir);
-    // Opening writes, too.
-    let disk_reserve = Arc::new(DiskReserve::open(env, dir, reserve_bytes));
-    disk_reserve.wait();
-
-    let mut joining = Joining::of_dir(dir).map_err(&failed)?;
-    let mut log = open_log(dir, &disk_reserve).map_err(&failed)?;
-    let snapshots = Checkpoints::open(dir.join("snapshots")).map_err(&failed)?;
-    let (store, usable) = opening::open(dir, options, &disk_reserve).map_err(&failed)?;
-    let damaged = snapshots.put_unreadable_aside().map_err(&failed)?;
-    let hole = reconcile_store(&LogStore::Disk(log.clone()), &snapshots, &store, usable, damaged);
-
-    if let Some(hole) = hole.map_err(&failed)? {
-        // A restore or a recovery begins a group of one, whatever `peers` still says.
-        let is_alone = !others || (group != 0 && !dir.join(high_water_marks::FILE).exists());
-        // A master that never voted would look empty, and all masters together might form a new cluster.
-        let vote = log.vote().map_err(&failed)?.filter(|vote| !is_alone && *vote != Vote::default());
-        let Some(vote) = vote else { return Err(failed(refusal(&hole))) };
-        tracing::error!("{hole}: it is moved to {OLD_LOG}, and this master gets everything from the others");
-        if let StateStore::Fjall(store) = &store {
-            // The others may be gone, or damaged too.
-            store.put_aside().map_err(&failed)?;
-        }
-        log = reset_log(dir, &log, &snapshots, &vote, &disk_reserve).map_err(&failed)?;
-        joining = Joining::of_dir(dir).map_err(&failed)?;
-        store.replace(None).map_err(&failed)?;
-    }
-
-    let store = opening::finish_change(store, dir, options, &disk_reserve, &snapshots, cluster);
-    let store = Arc::new(store.map_err(&failed)?);
-    let log = LogStore::Disk(log);
-    Ok(Opened { log, store, snapshots, joining, group, disk_reserve, lock: Some(lock) })
+/// A master's data directory, and how to open it.
+pub struct DataDirectory {
+    pub path: PathBuf,
+    pub cluster: String,
+    pub node: u64,
+    /// The cluster has more masters than this one.
+    pub has_others: bool,
+    pub store: StoreOptions,
+    pub reserve_bytes: u64,
+    pub storage: Storage,
 }
 
-/// Opens simulated storage.
-///
-/// # Errors
-/// When it is another master's.
-#[cfg(any(test, feature = "sim"))]
-pub fn open_sim(
-    storage: &Arc<SimStorage>,
-    cluster: &str,
-    node: u64,
-    others: bool,
-) -> Result<Opened, StartError> {
-    storage.claim(cluster, node, others)?;
-    if storage.is_durable() {
-        // All that a real one has at its start is synced.
-        storage.kv().flush().map_err(|error| StartError::Failed(error.to_string()))?;
+impl DataDirectory {
+    /// For a program that works on the directory alone, while no master runs.
+    pub fn offline(path: &Path, cluster: &str, node: u64, store: StoreOptions) -> Self {
+        Self {
+            path: path.to_owned(),
+            cluster: cluster.to_owned(),
+            node,
+            has_others: false,
+            store,
+            reserve_bytes: 0,
+            storage: Storage::Disk,
+        }
     }
 
-    let log = LogStore::Sim(SimLog::open(Arc::clone(storage)));
-    let snapshots = Checkpoints::Sim(Arc::clone(storage));
-    let store = Arc::new(StateStore::Sim(Arc::clone(storage)));
-    let hole = reconcile_store(&log, &snapshots, &store, Ok(()), false);
-    hole.and_then(|hole| hole.map_or(Ok(()), |hole| Err(refusal(&hole))))
-        .map_err(|error| StartError::Failed(error.to_string()))?;
+    /// Blocks, and waits for free disk space.
+    ///
+    /// # Errors
+    /// When it is somebody else's, in use, or damaged beyond what the log and the checkpoints can repair.
+    pub fn open(&self, env: &Env) -> Result<Opened, StartError> {
+        let claimed = identity::claim(&*env.disk, &self.path, &self.cluster, self.node, self.has_others)?;
+        self.open_claimed(env, claimed).map_err(failed(&self.path))
+    }
 
-    let joining = Joining::of_sim(storage);
-    Ok(Opened {
-        log,
-        store,
-        snapshots,
-        joining,
-        group: 0,
-        disk_reserve: Arc::new(DiskReserve::unlimited()),
-        lock: None,
-    })
+    fn open_claimed(&self, env: &Env, claimed: identity::Claimed) -> io::Result<Opened> {
+        let identity::Claimed { lock, group } = claimed;
+        let dir = &self.path;
+        // Opening writes, too.
+        let disk_reserve = Arc::new(DiskReserve::open(env, dir, self.reserve_bytes));
+        disk_reserve.wait();
+
+        let level = Arc::new(KnownLevel::open(&env.disk, dir)?);
+        let open_log =
+            |name: &str| LogStore::open(env, &self.storage, &dir.join(name), &disk_reserve, &level);
+        self.adopt_next_log(&*env.disk)?;
+        let mut log = open_log(LOG)?;
+        let snapshots = Checkpoints::open(Arc::clone(&env.disk), dir.join("snapshots"))?;
+        let (store, usable) = match &self.storage {
+            Storage::Disk => opening::open(dir, self.store, &disk_reserve)?,
+            #[cfg(any(test, feature = "sim"))]
+            Storage::Sim(store) => (StateStore::Sim(Arc::clone(store)), store.open(&env.disk, dir)?),
+        };
+        let damaged = snapshots.put_unreadable_aside()?;
+
+        if let Some(hole) = reconcile_store(&log, &snapshots, &store, usable, damaged)? {
+            // A restore or a recovery begins a group of one, whatever `peers` still says.
+            let is_alone =
+                !self.has_others || (group != 0 && !env.disk.exists(&dir.join(high_water_marks::FILE))?);
+            // A master that never voted would look empty, and all masters together might form a new cluster.
+            let vote = log.state()?.vote.filter(|vote| !is_alone && *vote != Vote::default());
+            let Some(vote) = vote else { return Err(refusal(&hole)) };
+
+            tracing::error!(
+                "{hole}: it is moved to {OLD_LOG}, and this master gets everything from the others"
+            );
+            if let StateStore::Fjall(store) = &store {
+                // The others may be gone, or damaged too.
+                store.put_aside()?;
+            }
+            log = self.reset_log(&*env.disk, &log, &snapshots, &vote, &open_log)?;
+            store.replace(None)?;
+        }
+
+        let store = opening::finish_change(store, dir, self.store, &disk_reserve, &snapshots, &self.cluster)?;
+        let joining = Joining::of_dir(&env.disk, dir)?;
+        Ok(Opened { log, store: Arc::new(store), snapshots, joining, group, level, disk_reserve, lock })
+    }
+
+    /// The last step of [`Self::reset_log`]. Opening the log makes it durable.
+    fn adopt_next_log(&self, disk: &dyn Disk) -> io::Result<()> {
+        let place = self.path.join(LOG);
+        let next = self.path.join(NEXT_LOG);
+        if disk.exists(&next)? && !disk.exists(&place)? {
+            disk.rename(&next, &place)?;
+        }
+        Ok(())
+    }
+
+    /// Moves the log and the checkpoints aside, and keeps only the vote. The master neither votes nor leads
+    /// until it has caught up. After a crash at any point, the next start repeats or resumes this.
+    fn reset_log(
+        &self,
+        disk: &dyn Disk,
+        log: &LogStore,
+        snapshots: &Checkpoints,
+        vote: &Vote,
+        open_log: &dyn Fn(&str) -> io::Result<LogStore>,
+    ) -> io::Result<LogStore> {
+        join_marker::create(disk, &self.path)?;
+        for (_, data) in snapshots.list()? {
+            snapshots.put_aside(&data)?;
+        }
+
+        let next = self.path.join(NEXT_LOG);
+        let old = self.path.join(OLD_LOG);
+        for left in [&next, &old] {
+            if_exists(disk.remove_dir_all(left))?;
+        }
+
+        let fresh = open_log(NEXT_LOG)?;
+        // Save the vote as uncommitted: a former leader must not resume leading with an empty log.
+        let saved = fresh.set_vote(Vote::new(vote.leader_id().term, vote.leader_id().node_id));
+        fresh.close();
+        saved?;
+
+        log.close();
+        disk.rename(&self.path.join(LOG), &old)?;
+        self.adopt_next_log(disk)?;
+        open_log(LOG)
+    }
 }
 
 fn refusal(hole: &str) -> io::Error {
     invalid(format!("{hole}: {REMEDY}"))
-}
-
-fn open_log(dir: &Path, disk_reserve: &Arc<DiskReserve>) -> io::Result<DiskLog> {
-    let log = dir.join(LOG);
-    let next = dir.join(NEXT_LOG);
-    if next.exists() && !log.exists() {
-        // The master stopped in the middle of `reset_log`.
-        fs::rename(next, &log)?;
-        sync_dir(dir)?;
-    }
-    DiskLog::open(&log, disk_reserve)
-}
-
-/// Moves the log and the checkpoints aside, and keeps only the vote. The master neither votes nor leads until
-/// it has caught up. After a crash at any point, the next start repeats or resumes this.
-fn reset_log(
-    dir: &Path,
-    log: &DiskLog,
-    snapshots: &Checkpoints,
-    vote: &Vote,
-    disk_reserve: &Arc<DiskReserve>,
-) -> io::Result<DiskLog> {
-    join_marker::create(dir)?;
-    for (_, data) in snapshots.list()? {
-        snapshots.put_aside(&data)?;
-    }
-
-    let place = dir.join(LOG);
-    let next = dir.join(NEXT_LOG);
-    let old = dir.join(OLD_LOG);
-    for left in [&next, &old] {
-        match fs::remove_dir_all(left) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-    }
-
-    let fresh = DiskLog::open(&next, disk_reserve)?;
-    // Save the vote as uncommitted: a former leader must not resume leading with an empty log.
-    let vote = Vote::new(vote.leader_id().term, vote.leader_id().node_id);
-    let saved = futures::executor::block_on(fresh.save_vote(vote));
-    fresh.close();
-    saved?;
-    log.close();
-    fs::rename(&place, old)?;
-    fs::rename(next, &place)?;
-    sync_dir(dir)?;
-    DiskLog::open(&place, disk_reserve)
 }
 
 /// Reconciles the state store with the log and the checkpoints. Returns a reason if nothing readable reaches

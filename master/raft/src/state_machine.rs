@@ -107,14 +107,16 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 mod tests {
     use super::*;
     use crate::checkpointer::{CheckpointBuilder, LONGEST_PAUSE};
-    use crate::startup::open_sim;
     use crate::state;
-    use crate::storage::sim::SimStorage;
+    use crate::storage::SimStore;
+    use crate::storage::Storage;
+    use crate::tests::open_directory;
     use dfs_env::Env;
     use dfs_proto::v1;
     use dfs_proto::v1::{command, mutation};
     use openraft::CommittedLeaderId;
     use prost::Message;
+    use std::path::Path;
     use std::sync::atomic::AtomicU32;
     use std::sync::atomic::Ordering;
     use std::sync::mpsc;
@@ -122,8 +124,8 @@ mod tests {
     use std::time::Duration;
     use std::time::SystemTime;
 
-    fn in_memory(env: Env) -> Arc<ReplicaState> {
-        let opened = open_sim(&SimStorage::new(), "c", 1, false).unwrap();
+    fn in_memory(env: Env, dir: &Path) -> Arc<ReplicaState> {
+        let opened = open_directory(dir, Storage::Sim(SimStore::new())).unwrap();
         let cluster = "c".to_owned();
         let store = opened.store;
         let snapshots = opened.snapshots;
@@ -156,7 +158,8 @@ mod tests {
     async fn pause_ms(piece_ms: u64, with_a_change: bool) -> u128 {
         let mut env = Env::real();
         env.clock = Arc::new(Stepping { step: Duration::from_millis(piece_ms), steps: AtomicU32::new(0) });
-        let shared = in_memory(env);
+        let home = tempfile::tempdir().unwrap();
+        let shared = in_memory(env, home.path());
         shared.apply_entry(entry(0, EntryPayload::Blank), None).unwrap();
         let builder = CheckpointBuilder::begin(&shared, false).unwrap().unwrap();
         if with_a_change {
@@ -177,7 +180,8 @@ mod tests {
     /// The runtime has one thread here.
     #[tokio::test]
     async fn a_short_command_that_may_take_long_leaves_the_runtime_to_others() {
-        let shared = in_memory(Env::real());
+        let home = tempfile::tempdir().unwrap();
+        let shared = in_memory(Env::real(), home.path());
         let truncate = v1::SetAttr { ino: 1, size: Some(0), ..v1::SetAttr::default() };
         let body = command::Body::Mutation(v1::Mutation { op: Some(mutation::Op::SetAttr(truncate)) });
         let command = v1::Command { body: Some(body), ..v1::Command::default() };

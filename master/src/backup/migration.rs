@@ -13,6 +13,8 @@ use super::export::Export;
 use crate::StartError;
 use crate::leader::context::MasterContext;
 use crate::leader::{LeaderResult, upgrade};
+use dfs_env::Disk;
+use dfs_env::disk::RealDisk;
 use dfs_proto::FeatureLevel;
 use dfs_proto::limits::BACKUP_KEEP_S;
 use dfs_proto::v1::{self, Timestamp, system};
@@ -168,5 +170,5 @@ fn prepare_folder(data: &Path, backup: &str) -> io::Result<()> {
             fs::remove_file(entry.path())?;
         }
     }
-    crate::storage::files::sync_dir(data)
+    RealDisk.sync_dir(data)
 }

@@ -18,13 +18,14 @@ use super::restore::{Restore, Restored};
 use super::source::Source;
 use crate::raft::replay::replay;
 use crate::raft::replica::ReplicaState;
-use crate::raft::startup;
-use crate::storage::files::sync_dir;
+use crate::raft::startup::DataDirectory;
 use crate::storage::identity::{self, BEFORE, RECOVERY, RESTORING};
 use crate::storage::start_error::StartError;
 use crate::storage::state_store::opening::StoreOptions;
 use crate::{Config, state};
+use dfs_env::Disk;
 use dfs_env::Env;
+use dfs_env::disk::RealDisk;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, Write};
@@ -55,14 +56,14 @@ pub async fn recover(env: &Env, restore: Restore, config: &Config) -> Result<Res
         }
 
         write_recovery(env, &restore, config).await?;
-        let lock = identity::lock(&dir)?;
+        let lock = identity::lock(&RealDisk, &dir)?;
         let from = dir.clone();
         let to = before.clone();
         env.blocking(move || {
             fs::create_dir_all(&to)?;
             fs::rename(from.join("IDENTITY"), to.join("IDENTITY"))?;
-            sync_dir(&to)?;
-            sync_dir(&from)
+            RealDisk.sync_dir(&to)?;
+            RealDisk.sync_dir(&from)
         })
         .await
         .map_err(failed)?;
@@ -81,22 +82,19 @@ pub async fn recover(env: &Env, restore: Restore, config: &Config) -> Result<Res
     // The survivor may lack the last revocations. A daemon that does not answer now tells when it attaches.
     prepared.collect_revocations(env, config, &BTreeSet::new()).await;
     let restored = restore.finish(env, prepared, config.trust_clock).await?;
-    fs::remove_file(&file).and_then(|()| sync_dir(&dir)).map_err(failed)?;
+    fs::remove_file(&file).and_then(|()| RealDisk.sync_dir(&dir)).map_err(failed)?;
     Ok(restored)
 }
 
 /// Applies the whole log, and writes the state to RECOVERY.
 async fn write_recovery(env: &Env, restore: &Restore, config: &Config) -> Result<(), StartError> {
-    let dir = restore.dir.clone();
-    let cluster = restore.cluster.clone();
-    let id = restore.id;
-    let options = StoreOptions { engine: None, cache_bytes: config.state_cache_bytes };
+    let store = StoreOptions { engine: None, cache_bytes: config.state_cache_bytes };
+    let directory = DataDirectory::offline(&restore.dir, &restore.cluster, restore.id, store);
     let failed = |error: &dyn std::fmt::Display| {
         StartError::Failed(format!("data directory {}: {error}", restore.dir.display()).replace('\n', " "))
     };
     let disk = env.clone();
-    let opened =
-        env.blocking(move || Ok(startup::open_disk(&disk, &dir, &cluster, id, false, options, 0))).await;
+    let opened = env.blocking(move || Ok(directory.open(&disk))).await;
     let opened = opened.unwrap_or_else(|error| Err(StartError::Failed(error.to_string())))?;
 
     if opened.joining.active() {
@@ -123,7 +121,7 @@ async fn write_recovery(env: &Env, restore: &Restore, config: &Config) -> Result
     let shared = Arc::new(shared.map_err(|error| failed(&error))?);
 
     // A master whose recovery is refused goes on as a member, so it must have applied only committed entries.
-    let committed = log.committed().map_err(|error| failed(&error))?;
+    let committed = log.state().map_err(|error| failed(&error))?.committed;
     replay(log.clone(), &shared, committed).await.map_err(|error| failed(&error))?;
     let row = state::cluster_row(&*store).map_err(|error| failed(&error))?;
     if let Err(refusal) = Original::new(&shared.applied().1, row).check(env, config).await {
@@ -161,7 +159,7 @@ fn write(shared: &Arc<ReplicaState>, path: &Path) -> io::Result<()> {
     file.sync_all()?;
     Source::at(&draft).check()?;
     fs::rename(&draft, path)?;
-    sync_dir(path.parent().unwrap_or(path))
+    RealDisk.sync_dir(path.parent().unwrap_or(path))
 }
 
 /// Moves the lost group's files aside. They are kept because no other copy exists.
@@ -177,6 +175,6 @@ fn move_away(dir: &Path, before: &Path) -> io::Result<()> {
             fs::rename(dir.join(&name), before.join(&name))?;
         }
     }
-    sync_dir(before)?;
-    sync_dir(dir)
+    RealDisk.sync_dir(before)?;
+    RealDisk.sync_dir(dir)
 }

@@ -49,7 +49,8 @@ pub async fn check(
 
 fn read_and_compare(node: &Node, figures: &Arc<Figures>, pace: &Arc<Pace>) -> io::Result<Report> {
     let reserve = Arc::clone(&node.shared.disk_reserve);
-    let scratch = DiskScratch::new(node.dir.clone(), reserve, Arc::clone(figures), Arc::clone(pace))?;
+    let scratch =
+        DiskScratch::new(node.scratch_dir().map(Into::into), reserve, Arc::clone(figures), Arc::clone(pace))?;
     let mut check = Check::new(Arc::new(scratch));
 
     let export = node.export();

@@ -1,6 +1,7 @@
 //! The generated state. A file's rows never change after its batch, and follow all earlier rows of their
 //! tables. So they go straight to a temporary checkpoint for each table. The other rows stay in memory.
 
+use dfs_env::disk::RealDisk;
 use dfs_master::state::keys::tag;
 use dfs_master::state::{Kv, MemKv, write_set};
 use dfs_master::storage::{CheckpointData, CheckpointWriter, Checkpoints};
@@ -8,6 +9,7 @@ use dfs_proto::FeatureLevel;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::{fs, io};
 
 const FILE_TABLES: [u8; 5] = [tag::INODE, tag::DENTRY, tag::SLICE, tag::EXTENT, tag::PARENT];
@@ -18,6 +20,7 @@ type Row = (Vec<u8>, Vec<u8>);
 /// A checkpoint that is being written, in a directory of its own.
 struct Output {
     dir: PathBuf,
+    checkpoints: Checkpoints,
     writer: CheckpointWriter,
     block: Vec<Row>,
     last_key: Vec<u8>,
@@ -25,9 +28,10 @@ struct Output {
 
 impl Output {
     fn create(dir: PathBuf, backup: &CheckpointData) -> io::Result<Self> {
-        let draft = Checkpoints::open(dir.clone())?.draft("rows")?;
+        let checkpoints = Checkpoints::open(Arc::new(RealDisk), dir.clone())?;
+        let draft = checkpoints.draft("rows")?;
         let writer = CheckpointWriter::at_level(draft, &backup.open()?.header, FeatureLevel::NEWEST)?;
-        Ok(Self { dir, writer, block: Vec::new(), last_key: Vec::new() })
+        Ok(Self { dir, checkpoints, writer, block: Vec::new(), last_key: Vec::new() })
     }
 
     fn push(&mut self, (key, value): Row) -> io::Result<()> {
@@ -46,7 +50,7 @@ impl Output {
 
     fn finish(mut self, cluster: &str) -> io::Result<CheckpointData> {
         self.writer.block(&self.block)?;
-        let ((_, data), _) = Checkpoints::Disk(self.dir).keep(self.writer.finish()?, cluster)?;
+        let ((_, data), _) = self.checkpoints.keep(self.writer.finish()?, cluster)?;
         Ok(data)
     }
 }
@@ -63,7 +67,7 @@ pub struct Rows {
 impl Rows {
     /// The result is the only file in `out/backup`.
     pub fn open(backup: &Path, out: &Path) -> io::Result<Self> {
-        let backup = CheckpointData::file(backup)?;
+        let backup = CheckpointData::file(&RealDisk, backup)?;
         let mut reader = backup.open()?;
         let resident = MemKv::new();
         while let Some(block) = reader.block()? {

@@ -1,7 +1,7 @@
 //! I10: live bytes of a chunk = the sum of its extents that have users; nlink = the number of dentries.
 
+use crate::storage::SimStorage;
 use crate::workload::Violation;
-use dfs_master::storage::SimStorage;
 use std::sync::Arc;
 
 /// Proves it over each master's state.

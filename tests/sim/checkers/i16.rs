@@ -5,10 +5,10 @@
 use super::i2::Lost;
 use crate::bucket;
 use crate::chunks::Replicas;
+use crate::storage::SimStorage;
 use crate::workload::Violation;
 use dfs_bucket::chunk_objects::ChunkObjects;
 use dfs_master::state;
-use dfs_master::storage::SimStorage;
 use dfs_proto::v1::{ChunkState, Form};
 use dfs_proto::{ChunkId, NodeId, history};
 use std::collections::{BTreeMap, BTreeSet};

@@ -2,9 +2,9 @@
 //! replica that the masters list has them.
 
 use crate::chunks::{Replica, Replicas};
+use crate::storage::SimStorage;
 use crate::workload::Violation;
 use dfs_master::state;
-use dfs_master::storage::SimStorage;
 use dfs_proto::{ChunkId, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

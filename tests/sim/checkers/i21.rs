@@ -1,11 +1,11 @@
 //! I21 in the bucket: what a live cluster refers to is neither deleted nor overwritten.
 
 use crate::bucket;
+use crate::storage::SimStorage;
 use crate::workload::Violation;
 use bytes::Bytes;
 use dfs_bucket::chunk_objects::ChunkObjects;
 use dfs_master::state::{self, forms::tiers};
-use dfs_master::storage::SimStorage;
 use dfs_proto::v1::TierBackup;
 use dfs_proto::{ChunkId, history};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,10 +1,10 @@
 //! I4: at most one session can append to a chunk, and a raised epoch ends that.
 
 use crate::chunks::{Replica, Replicas};
+use crate::storage::SimStorage;
 use crate::workload::Violation;
 use dfs_chunkd::store::format::RecordKind;
 use dfs_master::state;
-use dfs_master::storage::SimStorage;
 use dfs_proto::ChunkId;
 use std::collections::BTreeMap;
 use std::sync::Arc;

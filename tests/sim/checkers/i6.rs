@@ -1,8 +1,8 @@
 //! I6: every mutation is applied exactly once, whatever is retried. Each change of a directory's names
 //! advances the directory's version by one; each was acknowledged once, and nobody but its client changes it.
 
+use crate::storage::SimStorage;
 use crate::workload::Violation;
-use dfs_master::storage::SimStorage;
 use dfs_proto::InodeNo;
 use dfs_proto::v1::{Cred, GetAttr, Query, answer, query};
 use std::collections::BTreeMap;

@@ -1,8 +1,8 @@
 //! I7: every replica of the state machine is byte-identical at the same index.
 
+use crate::storage::SimStorage;
 use crate::workload::Violation;
 use dfs_master::state::keys;
-use dfs_master::storage::SimStorage;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;

@@ -17,9 +17,9 @@ pub mod i7;
 pub mod whole;
 
 use crate::disk::SimDisk;
+use crate::storage::SimStorage;
 use crate::workload::Violation;
 use dfs_master::state::chunk_state;
-use dfs_master::storage::SimStorage;
 use dfs_proto::{ChunkId, InodeNo};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -50,6 +50,10 @@ impl Watch {
 
     /// While the cluster runs.
     pub fn observe(&mut self) -> Result<(), Violation> {
+        if self.masters.iter().any(|master| master.has_given_up_its_log()) {
+            return Err("I25: no readable checkpoint has reached a master's log".to_owned());
+        }
+
         self.states.observe(&self.masters)?;
         for (host, disk) in &self.disks {
             if let Some(first) = disk.violations().first() {

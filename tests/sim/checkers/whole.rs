@@ -3,9 +3,9 @@
 
 use crate::chunks::{self, Replica};
 use crate::disk::SimDisk;
+use crate::storage::SimStorage;
 use crate::workload::Violation;
 use dfs_master::state;
-use dfs_master::storage::SimStorage;
 use dfs_proto::v1::chunk_state::Phase;
 use dfs_proto::{ChunkId, NodeId};
 use std::collections::{BTreeMap, BTreeSet};

@@ -3,11 +3,11 @@
 use super::CLIENTS;
 use super::schedule::{Fault, Schedule};
 use crate::checkers::Watch;
+use crate::storage::SimStorage;
 use crate::vm::Vm;
 use crate::workload::Violation;
 use crate::world;
 use dfs_master::raft::Node;
-use dfs_master::storage::SimStorage;
 use rand::{Rng, RngExt, SeedableRng, rngs::SmallRng};
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -71,9 +71,8 @@ impl Cluster<'_> {
     fn start_masters(&mut self) {
         let group = world::addresses();
         for (id, master) in (1..).zip(&mut self.masters).filter(|(_, master)| !master.vm.is_running()) {
-            let env = master.vm.env.clone();
-            let storage = Arc::clone(&master.storage);
-            let config = world::master_config(&env, id, self.seed, self.session_ttl, &group, storage);
+            let env = dfs_env::Env { disk: Arc::new(master.storage.disk.clone()), ..master.vm.env.clone() };
+            let config = world::master_config(&env, id, self.seed, self.session_ttl, &group, &master.storage);
             let node = Rc::clone(&master.node);
             master.vm.start(async move {
                 let running = dfs_master::start(env, config).await?;
@@ -132,7 +131,7 @@ impl Cluster<'_> {
     fn kill_master(&mut self, index: usize) -> Result<(), Violation> {
         let master = &mut self.masters[index];
         master.vm.kill();
-        master.storage.crash(&mut || self.random.next_u64()).map(drop).map_err(|error| error.to_string())
+        master.storage.crash(&mut self.random).map(drop).map_err(|error| error.to_string())
     }
 
     fn links_cut_by(&self, fault: Fault, leader: usize) -> Links {

@@ -13,9 +13,9 @@ mod store;
 
 use crate::disk::SimDisk;
 use crate::env::{Clocks, env};
+use crate::storage::SimStorage;
 use crate::world::{EPOCH, addresses, key, masters};
 use dfs_master::state::{self, Kv, keys};
-use dfs_master::storage::{SimStorage, Storage};
 use dfs_proto::{ChunkId, NodeId};
 use meter::{CpuMeter, heap_bytes};
 use parking_lot::RwLock;
@@ -101,11 +101,12 @@ impl Cluster<'_> {
             sim.host(host, move || {
                 let mut config = dfs_master::Config::new(id, &address, Path::new("/data"), key());
                 config.peers = (1..).zip(addresses()).collect();
-                config.storage = Storage::Sim(Arc::clone(&storage));
+                config.storage = storage.setting();
                 // A simulated checkpoint would hold all preloaded rows in memory.
                 config.snapshot_every_entries = 100_000_000;
+                let env = env(&storage.disk, &Arc::default(), seed ^ (id << 8));
                 async move {
-                    let _master = dfs_master::start(host_env(seed ^ (id << 8)), config).await?;
+                    let _master = dfs_master::start(env, config).await?;
                     std::future::pending().await
                 }
             });

@@ -3,10 +3,11 @@
 
 use crate::RaftConfig;
 use crate::replica::ReplicaState;
-use crate::storage::{Storage, founding_marker};
+use crate::storage::founding_marker;
 use crate::transport::network::{Network, probe};
 use crate::types::Raft;
 use crate::voter::candidacy::Bar;
+use dfs_env::Disk;
 use openraft::BasicNode;
 use openraft::error::{InitializeError, RaftError};
 use std::collections::BTreeMap;
@@ -21,32 +22,30 @@ const PROBE_TIME: Duration = Duration::from_secs(2);
 const EXPLAIN_AFTER: Duration = Duration::from_secs(2);
 const EXPLAIN_EVERY: Duration = Duration::from_secs(60);
 
-fn has_marker(config: &RaftConfig) -> bool {
-    matches!(config.storage, Storage::Disk) && founding_marker::exists(&config.dir)
-}
-
 /// Whether this master may form a cluster if it is empty.
-pub(crate) fn may_form(config: &RaftConfig) -> bool {
-    !config.join && (config.bootstrap || has_marker(config))
+pub(crate) fn may_form(disk: &dyn Disk, config: &RaftConfig) -> bool {
+    !config.join && (config.bootstrap || founding_marker::exists(disk, &config.dir))
 }
 
 /// Forms a cluster or waits for one, and then removes the founding marker.
 pub(crate) async fn run(raft: Raft, network: Network, shared: Arc<ReplicaState>, config: RaftConfig) {
-    if may_form(&config) {
+    let disk = Arc::clone(&shared.env.disk);
+    if may_form(&*disk, &config) {
         form_cluster(&raft, &network, &shared, config.id, &config.peers).await;
     } else {
         wait_for_leader(&raft, &config.dir).await;
     }
 
     // An applied entry is durable. After a crash before that, the marker is needed again.
-    if has_marker(&config) && raft.wait(None).applied_index_at_least(Some(0), "founded").await.is_ok() {
+    let has_marker = founding_marker::exists(&*disk, &config.dir);
+    if has_marker && raft.wait(None).applied_index_at_least(Some(0), "founded").await.is_ok() {
         let dir = config.dir.clone();
-        if let Err(error) = shared.env.blocking(move || founding_marker::remove(&dir)).await {
+        if let Err(error) = shared.env.blocking(move || founding_marker::remove(&*disk, &dir)).await {
             tracing::warn!(%error, "cannot remove {} from the data directory", founding_marker::FILE);
         }
     }
 
-    if may_form(&config) && config.peers.len() == 1 {
+    if may_form(&*shared.env.disk, &config) && config.peers.len() == 1 {
         warn_once_grown(&raft).await;
     }
 }

@@ -5,9 +5,11 @@
 
 use crate::leadership::PublishedLeadership;
 use crate::node::Node;
-use crate::storage::files::replace_file;
+use dfs_env::Disk;
+use dfs_env::disk::if_exists;
+use std::io;
 use std::path::Path;
-use std::{fs, io};
+use std::sync::Arc;
 
 const FILE: &str = "DISPLACED";
 
@@ -22,11 +24,9 @@ fn redirect(lead: &PublishedLeadership, leader: String) {
 }
 
 /// Resumes a displacement at the start.
-pub fn resume(dir: &Path, lead: &PublishedLeadership) -> io::Result<()> {
-    match fs::read_to_string(dir.join(FILE)) {
-        Ok(leader) => redirect(lead, leader),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        Err(error) => return Err(error),
+pub fn resume(disk: &dyn Disk, dir: &Path, lead: &PublishedLeadership) -> io::Result<()> {
+    if let Some(leader) = if_exists(disk.read(&dir.join(FILE)))? {
+        redirect(lead, String::from_utf8(leader).map_err(io::Error::other)?);
     }
     Ok(())
 }
@@ -54,12 +54,11 @@ impl Node {
     /// Stops leading for good, in favour of the master at `leader`.
     pub async fn displace(&self, leader: String) {
         // The file comes first, because the end of the leadership cancels the caller.
-        if let Some(dir) = &self.dir {
-            let path = dir.join(FILE);
-            let text = leader.clone();
-            if let Err(error) = self.shared.env.blocking(move || replace_file(&path, text.as_bytes())).await {
-                tracing::error!(%error, "cannot write {FILE} into the data directory");
-            }
+        let disk = Arc::clone(&self.shared.env.disk);
+        let path = self.dir.join(FILE);
+        let text = leader.clone();
+        if let Err(error) = self.shared.env.blocking(move || disk.replace(&path, text.as_bytes())).await {
+            tracing::error!(%error, "cannot write {FILE} into the data directory");
         }
         redirect(&self.lead, leader);
     }

@@ -101,9 +101,9 @@ mod tests {
     use super::*;
     use crate::codec::{self, AppendRow, AppendedRow, Body};
     use crate::service::dispatch::dispatch;
+    use crate::storage::SimStore;
     use crate::storage::Storage;
     use crate::storage::raft_meta::{self, LogId, Vote};
-    use crate::storage::sim::SimStorage;
     use crate::tests::{auth, single_master};
     use crate::{Node, RaftConfig};
     use dfs_env::Env;
@@ -133,7 +133,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn a_follower_with_too_much_to_apply_accepts_only_the_heartbeat() {
         let home = tempfile::tempdir().unwrap();
-        let place = Storage::Sim(SimStorage::new());
+        let place = Storage::Sim(SimStore::new());
         let settings = RaftConfig { storage: place, join: true, ..single_master(home.path()) };
         let node = Node::start(Env::real(), settings).await.unwrap();
         let auth = auth(1);

@@ -226,10 +226,10 @@ fn refuse(error: std::io::Error) -> Status {
 mod tests {
     use super::*;
     use crate::codec::AppendRow;
+    use crate::storage::SimStore;
     use crate::storage::Storage;
     use crate::storage::checkpoint::CheckpointData;
     use crate::storage::raft_meta::SnapshotMeta;
-    use crate::storage::sim::SimStorage;
     use crate::tests::{auth, single_master, until};
     use crate::{Node, RaftConfig};
     use dfs_env::Env;
@@ -238,7 +238,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn while_the_disk_hangs_raft_has_one_append_and_ended_streams_leave_nothing() {
         let home = tempfile::tempdir().unwrap();
-        let storage = SimStorage::new();
+        let storage = SimStore::new();
         let place = Storage::Sim(Arc::clone(&storage));
         let settings = RaftConfig { storage: place, join: true, ..single_master(home.path()) };
         let node = Node::start(Env::real(), settings).await.unwrap();
@@ -267,7 +267,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn a_group_of_one_follows_no_leader_that_names_no_history() {
         let home = tempfile::tempdir().unwrap();
-        let settings = RaftConfig { storage: Storage::Sim(SimStorage::new()), ..single_master(home.path()) };
+        let settings = RaftConfig { storage: Storage::Sim(SimStore::new()), ..single_master(home.path()) };
         let node = Node::start(Env::real(), settings).await.unwrap();
         until("it has formed its group", || node.auth.addresses.listed().len() == 1).await;
 
@@ -280,7 +280,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn a_master_starts_no_election_after_a_checkpoint_until_its_leader_makes_contact() {
         let home = tempfile::tempdir().unwrap();
-        let place = Storage::Sim(SimStorage::new());
+        let place = Storage::Sim(SimStore::new());
         let settings = RaftConfig { storage: place, ..single_master(home.path()) };
         let node = Node::start(Env::real(), settings).await.unwrap();
         let elections = &node.shared.elections;

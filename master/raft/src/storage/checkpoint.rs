@@ -18,17 +18,16 @@
 //! checkpoint it must not lose both that file and its state store; if it does, it gets everything from the
 //! other masters again. A master that trusts its state store keeps a checkpoint only for a transfer.
 
-use super::files::{drop_from_page_cache, invalid, sync_dir};
+use super::files::{create_anew, invalid, settle};
 use super::raft_meta::{self, AppliedRow, SnapshotMeta};
-#[cfg(any(test, feature = "sim"))]
-use super::sim::SimStorage;
 use super::state_store::export::Rows;
 use bytes::{Buf, Bytes};
 use dfs_env::defect::{self, Defect};
+use dfs_env::disk::{OpenMode, if_exists};
+use dfs_env::{Disk, DiskFile};
 use dfs_proto::FeatureLevel;
 use dfs_proto::checksum::{crc32c, crc32c_append};
 use prost::Message;
-use std::fs;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -50,7 +49,7 @@ const EXTENSION: &str = "snapshot";
 pub const PARTIAL_SUFFIX: &str = ".partial.tmp";
 
 /// A checkpoint's bytes: in memory, or a file that stays readable after it is unlinked.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct CheckpointData(Source, ReadPosition);
 
 /// The offset that the latest reader of a checkpoint has reached.
@@ -59,9 +58,9 @@ pub type ReadPosition = Arc<AtomicU64>;
 /// Takes a row's key and value.
 pub type EachRow<'a> = dyn FnMut(&[u8], &[u8]) -> io::Result<()> + 'a;
 
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 enum Source {
-    File(Arc<fs::File>, PathBuf),
+    File(Arc<dyn DiskFile>, PathBuf),
     Memory(Bytes),
 }
 
@@ -84,8 +83,16 @@ impl CheckpointData {
     ///
     /// # Errors
     /// When it cannot be opened.
-    pub fn file(path: &Path) -> io::Result<Self> {
-        Ok(Self::of(Source::File(Arc::new(fs::File::open(path)?), path.to_owned())))
+    pub fn file(disk: &dyn Disk, path: &Path) -> io::Result<Self> {
+        Ok(Self::of(Source::File(disk.open(path, OpenMode::Read)?, path.to_owned())))
+    }
+
+    /// None: the bytes are in memory.
+    pub(super) fn path(&self) -> Option<&Path> {
+        match &self.0 {
+            Source::File(_, path) => Some(path),
+            Source::Memory(_) => None,
+        }
     }
 
     pub fn memory(bytes: Bytes) -> Self {
@@ -106,11 +113,7 @@ impl CheckpointData {
                 let mut buffer = vec![0; length];
                 let mut done = 0;
                 while done < length {
-                    match std::os::unix::fs::FileExt::read_at(
-                        &**file,
-                        &mut buffer[done..],
-                        offset + done as u64,
-                    )? {
+                    match file.read_at(&mut buffer[done..], offset + done as u64)? {
                         0 => break,
                         n => done += n,
                     }
@@ -129,7 +132,7 @@ impl CheckpointData {
     pub fn length(&self) -> io::Result<u64> {
         match &self.0 {
             Source::Memory(bytes) => Ok(bytes.len() as u64),
-            Source::File(file, _) => Ok(file.metadata()?.len()),
+            Source::File(file, _) => file.len(),
         }
     }
 
@@ -368,15 +371,23 @@ impl Iterator for RowIter {
 
 /// A checkpoint being written: raw bytes, in order.
 pub enum Draft {
-    File(fs::File, PathBuf),
+    File(DraftFile),
     Memory(Vec<u8>),
+}
+
+/// A file that is removed unless it is renamed first.
+pub struct DraftFile {
+    pub(super) disk: Arc<dyn Disk>,
+    pub(super) file: Arc<dyn DiskFile>,
+    pub(super) path: PathBuf,
+    pub(super) length: u64,
 }
 
 impl Draft {
     /// Takes the bytes written to memory since the last call. Empty for a file.
     pub fn take(&mut self) -> Vec<u8> {
         match self {
-            Self::File(..) => Vec::new(),
+            Self::File(_) => Vec::new(),
             Self::Memory(bytes) => std::mem::take(bytes),
         }
     }
@@ -385,9 +396,13 @@ impl Draft {
 impl Write for Draft {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
-            Self::File(file, _) => file.write(bytes),
-            Self::Memory(buffer) => buffer.write(bytes),
+            Self::File(draft) => {
+                draft.file.write_all_at(bytes, draft.length)?;
+                draft.length += bytes.len() as u64;
+            }
+            Self::Memory(buffer) => buffer.extend_from_slice(bytes),
         }
+        Ok(bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -395,13 +410,17 @@ impl Write for Draft {
     }
 }
 
-impl Drop for Draft {
+impl DraftFile {
+    /// Its bytes, under the name that it has.
+    pub(super) fn data_at(&self, path: &Path) -> CheckpointData {
+        CheckpointData::of(Source::File(Arc::clone(&self.file), path.to_owned()))
+    }
+}
+
+impl Drop for DraftFile {
     fn drop(&mut self) {
-        if let Self::File(_, path) = self {
-            // A finished checkpoint was renamed, so a file under this name is abandoned. If removal fails,
-            // the next start removes it.
-            drop(fs::remove_file(path));
-        }
+        // If removal fails, the next start removes it.
+        drop(self.disk.remove(&self.path));
     }
 }
 
@@ -474,11 +493,11 @@ impl CheckpointWriter {
         self.draft.write_all(&bytes)?;
 
         self.unsynced_bytes += bytes.len() as u64;
-        if let Draft::File(file, _) = &self.draft
+        if let Draft::File(draft) = &self.draft
             && self.unsynced_bytes >= SYNC_BYTES
         {
             self.unsynced_bytes = 0;
-            file.sync_data()?;
+            draft.file.sync_data()?;
         }
         Ok(())
     }
@@ -500,10 +519,9 @@ impl CheckpointWriter {
 
 /// The checkpoints that a master keeps.
 #[derive(Clone)]
-pub enum Checkpoints {
-    Disk(PathBuf),
-    #[cfg(any(test, feature = "sim"))]
-    Sim(Arc<SimStorage>),
+pub struct Checkpoints {
+    pub(super) disk: Arc<dyn Disk>,
+    pub(crate) dir: PathBuf,
 }
 
 /// A checkpoint that is in place.
@@ -527,31 +545,24 @@ impl Checkpoints {
     ///
     /// # Errors
     /// When the directory cannot be worked with.
-    pub fn open(dir: PathBuf) -> io::Result<Self> {
-        fs::create_dir_all(&dir)?;
-        sync_dir(dir.parent().unwrap_or(&dir))?;
-        for entry in fs::read_dir(&dir)? {
-            let path = entry?.path();
+    pub fn open(disk: Arc<dyn Disk>, dir: PathBuf) -> io::Result<Self> {
+        disk.create_dir_all(&dir)?;
+        disk.sync_dir(dir.parent().unwrap_or(&dir))?;
+        for path in disk.list(&dir)? {
             let is_resumable = path.to_string_lossy().ends_with(PARTIAL_SUFFIX);
             if !is_resumable && path.extension().is_some_and(|extension| extension == "tmp") {
-                fs::remove_file(path)?;
+                disk.remove(&path)?;
             }
         }
-        Ok(Self::Disk(dir))
+
+        // A killed process may have left a checkpoint whose name is not durable. It counts from now on.
+        disk.sync_dir(&dir)?;
+        Ok(Self { disk, dir })
     }
 
-    fn files(dir: &Path) -> io::Result<Vec<PathBuf>> {
-        let mut files = Vec::new();
-        for entry in fs::read_dir(dir)? {
-            let path = entry?.path();
-            if path.extension().is_some_and(|extension| extension == EXTENSION) {
-                files.push(path);
-            }
-        }
-        // Names begin with the index, padded: the newest comes last.
-        files.sort();
-        files.reverse();
-        Ok(files)
+    /// Newest first: names begin with the padded index.
+    fn files(&self) -> io::Result<Vec<PathBuf>> {
+        Ok(self.disk.list(&self.dir)?.into_iter().rev().filter(|path| is_checkpoint(path)).collect())
     }
 
     /// The checkpoints whose header can be read, newest first.
@@ -559,38 +570,16 @@ impl Checkpoints {
     /// # Errors
     /// When the directory cannot be read.
     pub fn list(&self) -> io::Result<Vec<Kept>> {
-        match self {
-            #[cfg(any(test, feature = "sim"))]
-            Self::Sim(storage) => {
-                let kept = storage.snapshots.lock();
-                Ok(kept
-                    .iter()
-                    .map(|(row, bytes)| {
-                        (row.snapshot_meta(), CheckpointData::of(Source::Memory(bytes.clone())))
-                    })
-                    .collect())
-            }
-            Self::Disk(dir) => {
-                let mut found = Vec::new();
-                for path in Self::files(dir)? {
-                    let data = match CheckpointData::file(&path) {
-                        Ok(data) => data,
-                        // A newer checkpoint has just replaced it.
-                        Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                        Err(error) => return Err(error),
-                    };
-
-                    match data.open() {
-                        Ok(reader) => found.push((reader.header.snapshot_meta(), data)),
-                        Err(error) => {
-                            tracing::warn!(file = %path.display(), %error, "cannot use a checkpoint");
-                        }
-                    }
-                }
-
-                Ok(found)
+        let mut found = Vec::new();
+        for path in self.files()? {
+            // A newer checkpoint may just have replaced it.
+            let Some(data) = if_exists(CheckpointData::file(&*self.disk, &path))? else { continue };
+            match data.open() {
+                Ok(reader) => found.push((reader.header.snapshot_meta(), data)),
+                Err(error) => tracing::warn!(file = %path.display(), %error, "cannot use a checkpoint"),
             }
         }
+        Ok(found)
     }
 
     /// Moves aside the checkpoints with an unreadable header, which would otherwise count among the two
@@ -599,11 +588,9 @@ impl Checkpoints {
     /// # Errors
     /// When a file cannot be opened or renamed.
     pub fn put_unreadable_aside(&self) -> io::Result<bool> {
-        #[cfg_attr(not(any(test, feature = "sim")), allow(irrefutable_let_patterns))]
-        let Self::Disk(dir) = self else { return Ok(false) };
         let mut any = false;
-        for path in Self::files(dir)? {
-            let data = CheckpointData::file(&path)?;
+        for path in self.files()? {
+            let data = CheckpointData::file(&*self.disk, &path)?;
             if let Err(error) = data.open() {
                 tracing::warn!(file = %path.display(), %error, "cannot use a checkpoint; moving it aside");
                 self.put_aside(&data)?;
@@ -618,19 +605,9 @@ impl Checkpoints {
     /// # Errors
     /// When it cannot be renamed.
     pub fn put_aside(&self, data: &CheckpointData) -> io::Result<()> {
-        match (self, &data.0) {
-            (Self::Disk(dir), Source::File(_, path)) => {
-                fs::rename(path, path.with_extension("damaged"))?;
-                sync_dir(dir)
-            }
-            #[cfg(any(test, feature = "sim"))]
-            (Self::Sim(storage), Source::Memory(bytes)) => {
-                let mut kept = storage.snapshots.lock();
-                kept.retain(|(_, other)| other.as_ptr() != bytes.as_ptr());
-                Ok(())
-            }
-            _ => Err(io::Error::other("a checkpoint of another kind of storage")),
-        }
+        let path = data.path().ok_or_else(not_a_file)?;
+        self.disk.rename(path, &path.with_extension("damaged"))?;
+        self.disk.sync_dir(&self.dir)
     }
 
     /// Deletes a checkpoint.
@@ -638,10 +615,7 @@ impl Checkpoints {
     /// # Errors
     /// When it cannot be deleted.
     pub fn remove(&self, data: &CheckpointData) -> io::Result<()> {
-        match &data.0 {
-            Source::File(_, path) => fs::remove_file(path),
-            Source::Memory(_) => self.put_aside(data),
-        }
+        self.disk.remove(data.path().ok_or_else(not_a_file)?)
     }
 
     /// Creates a draft to write a checkpoint to. `name` distinguishes concurrent drafts.
@@ -649,16 +623,9 @@ impl Checkpoints {
     /// # Errors
     /// When the file cannot be made.
     pub fn draft(&self, name: &str) -> io::Result<Draft> {
-        match self {
-            #[cfg(any(test, feature = "sim"))]
-            Self::Sim(_) => Ok(Draft::Memory(Vec::new())),
-            Self::Disk(dir) => {
-                let path = dir.join(format!("{name}.tmp"));
-                let file =
-                    fs::OpenOptions::new().read(true).write(true).create(true).truncate(true).open(&path)?;
-                Ok(Draft::File(file, path))
-            }
-        }
+        let path = self.dir.join(format!("{name}.tmp"));
+        let file = create_anew(&*self.disk, &path)?;
+        Ok(Draft::File(DraftFile { disk: Arc::clone(&self.disk), file, path, length: 0 }))
     }
 
     /// Syncs a finished draft, verifies it on the medium, renames it into place and deletes all but the two
@@ -676,65 +643,42 @@ impl Checkpoints {
     /// As that.
     pub fn keep_watched(
         &self,
-        mut draft: Draft,
+        draft: Draft,
         cluster: &str,
         position: &ReadPosition,
     ) -> io::Result<(Kept, Option<u64>)> {
-        let (row, data) = match (self, &mut draft) {
-            (Self::Disk(dir), Draft::File(file, path)) => {
-                file.sync_all()?;
-                drop_from_page_cache(file);
-                let file = Arc::new(file.try_clone()?);
-                let written = CheckpointData::of(Source::File(Arc::clone(&file), path.clone()));
-                let row = checked(&written.watched(position), cluster)?;
-                let place = dir.join(format!("{}.{EXTENSION}", row.snapshot));
-                fs::rename(&*path, &place)?;
-                sync_dir(dir)?;
+        let Draft::File(draft) = draft else { return Err(not_a_file()) };
+        if !defect::has(Defect::CheckpointUnsynced) {
+            settle(&*draft.file)?;
+        }
 
-                for old in Self::files(dir)?.iter().skip(2) {
-                    match fs::remove_file(old) {
-                        // A local checkpoint and one from the leader may be put in place concurrently.
-                        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                        _ => {}
-                    }
-                }
-                (row, CheckpointData::of(Source::File(file, place)))
-            }
-            #[cfg(any(test, feature = "sim"))]
-            (Self::Sim(storage), Draft::Memory(bytes)) => {
-                let bytes = Bytes::from(std::mem::take(bytes));
-                let data = CheckpointData::of(Source::Memory(bytes.clone()));
-                let row = checked(&data, cluster)?;
-                let mut kept = storage.snapshots.lock();
-                kept.retain(|(other, _)| other.snapshot != row.snapshot);
-                kept.push((row.clone(), bytes));
-                kept.sort_by_key(|(row, _)| std::cmp::Reverse(row.last().map(|id| id.index)));
-                kept.truncate(2);
-                drop(kept);
-                (row, data)
-            }
-            _ => return Err(io::Error::other("a staged checkpoint of another kind of storage")),
-        };
+        let row = checked(&draft.data_at(&draft.path).watched(position), cluster)?;
+        let place = self.dir.join(format!("{}.{EXTENSION}", row.snapshot));
+        self.disk.rename(&draft.path, &place)?;
+        self.disk.sync_dir(&self.dir)?;
+
+        for old in self.files()?.iter().skip(2) {
+            // A local checkpoint and one from the leader may be put in place concurrently.
+            if_exists(self.disk.remove(old))?;
+        }
 
         let barrier = if defect::has(Defect::PurgedEarly) { 0 } else { 1 };
         let older = self.list()?.get(barrier).and_then(|(meta, _)| meta.last_log_id).map(|id| id.index);
-        Ok(((row.snapshot_meta(), data), older))
+        Ok(((row.snapshot_meta(), draft.data_at(&place)), older))
     }
 
     /// Whether the data is one of these checkpoints already.
     pub fn holds(&self, data: &CheckpointData) -> bool {
-        match (self, &data.0) {
-            (Self::Disk(dir), Source::File(_, path)) => {
-                path.parent() == Some(dir) && path.extension().is_some_and(|extension| extension == EXTENSION)
-            }
-            #[cfg(any(test, feature = "sim"))]
-            (Self::Sim(storage), Source::Memory(bytes)) => {
-                let kept = storage.snapshots.lock();
-                kept.iter().any(|(_, other)| other.as_ptr() == bytes.as_ptr() && !bytes.is_empty())
-            }
-            _ => false,
-        }
+        data.path().is_some_and(|path| path.parent() == Some(&self.dir) && is_checkpoint(path))
     }
+}
+
+fn is_checkpoint(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == EXTENSION)
+}
+
+fn not_a_file() -> io::Error {
+    io::Error::other("the checkpoint is not a file")
 }
 
 fn checked(data: &CheckpointData, cluster: &str) -> io::Result<AppliedRow> {
@@ -755,6 +699,12 @@ mod tests {
     use crate::storage::raft_meta::{LogId, StoredMembership};
     use openraft::CommittedLeaderId;
     use proptest::prelude::*;
+
+    fn temporary() -> (tempfile::TempDir, Checkpoints) {
+        let dir = tempfile::tempdir().unwrap();
+        let snapshots = crate::tests::checkpoints_in(dir.path());
+        (dir, snapshots)
+    }
 
     fn meta(index: u64) -> SnapshotMeta {
         let last = LogId::new(CommittedLeaderId::new(1, 1), index);
@@ -785,37 +735,32 @@ mod tests {
 
     #[test]
     fn the_two_newest_are_kept_and_the_older_one_bounds_the_purge() {
-        let dir = tempfile::tempdir().unwrap();
-        for snapshots in
-            [Checkpoints::open(dir.path().join("s")).unwrap(), Checkpoints::Sim(SimStorage::new())]
-        {
-            let rows = vec![vec![(vec![1], vec![2])]];
-            assert_eq!(write(&snapshots, 5, &rows).1, None);
-            assert_eq!(write(&snapshots, 9, &rows).1, Some(5));
-            let ((kept, data), older) = write(&snapshots, 12, &rows);
-            assert_eq!((kept, older), (meta(12), Some(9)));
-            assert!(snapshots.holds(&data));
-            let listed: Vec<_> = snapshots.list().unwrap().into_iter().map(|(meta, _)| meta).collect();
-            assert_eq!(listed, [meta(12), meta(9)]);
-        }
+        let (dir, snapshots) = temporary();
+        let rows = vec![vec![(vec![1], vec![2])]];
+        assert_eq!(write(&snapshots, 5, &rows).1, None);
+        assert_eq!(write(&snapshots, 9, &rows).1, Some(5));
+        let ((kept, data), older) = write(&snapshots, 12, &rows);
+        assert_eq!((kept, older), (meta(12), Some(9)));
+        assert!(snapshots.holds(&data));
+        let listed: Vec<_> = snapshots.list().unwrap().into_iter().map(|(meta, _)| meta).collect();
+        assert_eq!(listed, [meta(12), meta(9)]);
 
-        assert_eq!(fs::read_dir(dir.path().join("s")).unwrap().count(), 2, "no draft is left");
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2, "no draft is left");
     }
 
     #[test]
     fn another_clusters_snapshot_is_refused() {
-        let snapshots = Checkpoints::Sim(SimStorage::new());
+        let (_dir, snapshots) = temporary();
         let header = AppliedRow::of_snapshot(&meta(1), "other");
         let draft = CheckpointWriter::new(snapshots.draft("d").unwrap(), &header).unwrap().finish().unwrap();
-        assert!(snapshots.keep(draft, "c").unwrap_err().to_string().contains("cluster other"));
+        assert!(snapshots.keep(draft, "c").map(drop).unwrap_err().to_string().contains("cluster other"));
     }
 
     #[test]
     fn only_level_7_compresses_and_the_size_of_the_rows_stays_known() {
         let rows: Rows = (0..100).map(|key| (vec![key], vec![7; 991])).collect();
         let written = |level| {
-            let ((_, data), _) =
-                write_at(&Checkpoints::Sim(SimStorage::new()), 1, std::slice::from_ref(&rows), level);
+            let ((_, data), _) = write_at(&temporary().1, 1, std::slice::from_ref(&rows), level);
             data
         };
 
@@ -840,11 +785,11 @@ mod tests {
             bit in 0_u8..8,
             level in 6_u32..=7,
         ) {
-            let snapshots = Checkpoints::Sim(SimStorage::new());
+            let (_dir, snapshots) = temporary();
             let ((_, data), _) = write_at(&snapshots, 3, &blocks, FeatureLevel::of(level));
             let rows: Vec<_> = RowIter::from(data.open().unwrap()).collect::<Result<_, _>>().unwrap();
             prop_assert_eq!(rows, blocks.concat());
-            let mut bytes = data.read_at(0, usize::MAX >> 1).unwrap().to_vec();
+            let mut bytes = data.read_at(0, data.length().unwrap().try_into().unwrap()).unwrap().to_vec();
             let at = flip.index(bytes.len());
             bytes[at] ^= 1 << bit;
             prop_assert!(CheckpointData::of(Source::Memory(bytes.into())).verify().is_err());

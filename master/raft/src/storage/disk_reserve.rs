@@ -18,20 +18,19 @@
 //! space for some rows, the level stays SHORT until it has taken them.
 //!
 //! The disk may fill between a check and the write. So the log and the state store preallocate blocks beyond
-//! the ends of their files ([`DiskReserve::hold`]), and overwrite them in place ([`overwrite_in_place`]).
+//! the ends of their files ([`DiskReserve::hold`]), and overwrite them in place ([`Disk::overwrite_in_place`]).
 //!
 //! A removed data directory counts as SHORT for good. Its open files still take writes, but end with the process.
 
-use dfs_env::Env;
+use super::files::create_anew;
+use dfs_env::disk::{OpenMode, RealDisk, if_exists};
+use dfs_env::{Disk, DiskFile, Env};
 use parking_lot::Mutex;
-use rustix::fs::{IFlags, fstatfs, ioctl_getflags, ioctl_setflags};
-use std::os::fd::AsRawFd;
-use std::os::unix::fs::MetadataExt;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
-use std::{fs, io};
 use tokio::sync::watch;
 
 const FILE: &str = "BALLAST";
@@ -86,25 +85,6 @@ fn judge(reserve: u64, free: u64, held: bool) -> Verdict {
     }
 }
 
-/// Turns copy-on-write off for the files that are created below a directory on btrfs. There, every overwrite
-/// would need a new block, which no preallocation can hold. btrfs keeps no checksums of such files.
-pub fn overwrite_in_place(dir: &Path) -> io::Result<()> {
-    let dir = fs::File::open(dir)?;
-    if fstatfs(&dir)?.f_type == libc::BTRFS_SUPER_MAGIC {
-        ioctl_setflags(&dir, ioctl_getflags(&dir)? | IFlags::NOCOW)?;
-    }
-    Ok(())
-}
-
-/// Creates a file with one block of zeroes, unless it exists. btrfs would keep a shorter file in its metadata
-/// instead, where no later preallocation reaches, and need a new block when the file grows.
-pub fn create_with_first_block(path: &Path) -> io::Result<()> {
-    match fs::File::create_new(path) {
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-        file => file?.set_len(4096),
-    }
-}
-
 /// The free-space reserve of one data directory.
 pub struct DiskReserve {
     place: Option<Place>,
@@ -116,13 +96,14 @@ pub struct DiskReserve {
     /// Publishes every change of the level.
     changes: watch::Sender<SpaceLevel>,
     /// The directory's lock file, which is never replaced.
-    lock_file: Option<fs::File>,
+    lock_file: Option<Arc<dyn DiskFile>>,
     is_directory_removed: AtomicBool,
 }
 
 type Free = dyn Fn() -> io::Result<u64> + Send + Sync;
 
 struct Place {
+    disk: Arc<dyn Disk>,
     dir: PathBuf,
     reserve: u64,
     /// Returns the bytes available to any user.
@@ -132,7 +113,7 @@ struct Place {
 }
 
 impl DiskReserve {
-    /// No limit: for simulated storage, or when there is no reserve.
+    /// No reserve.
     pub fn unlimited() -> Self {
         Self {
             place: None,
@@ -150,20 +131,28 @@ impl DiskReserve {
         let disk = Arc::clone(&env.disk);
         let place = dir.to_owned();
         let free = Box::new(move || Ok(disk.space(&place)?.free_bytes));
-        Self { lock_file: fs::File::open(dir.join("LOCK")).ok(), ..Self::over(dir, reserve, free) }
+        let lock_file = env.disk.open(&dir.join("LOCK"), OpenMode::Read).ok();
+        Self { lock_file, ..Self::on(Arc::clone(&env.disk), dir, reserve, free) }
     }
 
-    /// Opens the reserve of a directory; `free` reports the free bytes of its disk.
+    /// Opens the reserve of a real directory; `free` reports the free bytes of its disk.
     pub fn over(dir: &Path, reserve: u64, free: Box<Free>) -> Self {
+        Self::on(Arc::new(RealDisk), dir, reserve, free)
+    }
+
+    fn on(disk: Arc<dyn Disk>, dir: &Path, reserve: u64, free: Box<Free>) -> Self {
         if reserve == 0 {
             return Self::unlimited();
         }
-        let held = fs::metadata(dir.join(FILE)).is_ok_and(|file| file.len() == reserve / 2);
-        let place = Place { dir: dir.to_owned(), reserve, free, held: Mutex::new(held) };
+
+        let ballast = disk.open(&dir.join(FILE), OpenMode::Read);
+        let held = ballast.and_then(|file| file.len()).is_ok_and(|length| length == reserve / 2);
         if !held {
             // Remove a ballast file that is incomplete or of another size.
-            drop(fs::remove_file(dir.join(FILE)));
+            drop(disk.remove(&dir.join(FILE)));
         }
+
+        let place = Place { disk, dir: dir.to_owned(), reserve, free, held: Mutex::new(held) };
         let disk_reserve = Self { place: Some(place), ..Self::unlimited() };
         disk_reserve.look();
         disk_reserve
@@ -196,8 +185,8 @@ impl DiskReserve {
 
     /// Checks whether the data directory still exists. Blocks.
     pub fn check_directory(&self) {
-        let Some(Ok(lock_file)) = self.lock_file.as_ref().map(fs::File::metadata) else { return };
-        if lock_file.nlink() == 0 && !self.is_directory_removed.swap(true, Ordering::AcqRel) {
+        let is_removed = self.lock_file.as_ref().is_some_and(|file| file.is_removed().unwrap_or(false));
+        if is_removed && !self.is_directory_removed.swap(true, Ordering::AcqRel) {
             tracing::error!(
                 "the data directory was removed, so this master takes no changes: take a backup before it stops"
             );
@@ -277,9 +266,9 @@ impl DiskReserve {
     ///
     /// # Errors
     /// `StorageFull` when there is no space.
-    pub fn hold(&self, file: &fs::File, bytes: u64, remains: SpaceLevel) -> io::Result<()> {
+    pub fn hold(&self, file: &dyn DiskFile, bytes: u64, remains: SpaceLevel) -> io::Result<()> {
         let Some(place) = self.place() else { return Ok(()) };
-        if missing(&file.metadata()?, bytes) == 0 {
+        if missing(file, bytes)? == 0 {
             return Ok(());
         }
         let held = place.hold(file, bytes + HOLD_MORE, remains);
@@ -294,10 +283,8 @@ impl DiskReserve {
     ///
     /// # Errors
     /// As that.
-    pub fn hold_ahead(&self, file: &fs::File, bytes: u64, remains: SpaceLevel) -> io::Result<()> {
-        let there = file.metadata()?;
-        let wanted = there.len() + bytes;
-        if missing(&there, wanted) == 0 { Ok(()) } else { self.hold(file, wanted, remains) }
+    pub fn hold_ahead(&self, file: &dyn DiskFile, bytes: u64, remains: SpaceLevel) -> io::Result<()> {
+        self.hold(file, file.len()? + bytes, remains)
     }
 
     /// Checks that writing `bytes` would leave enough free space for the level `remains`.
@@ -336,16 +323,13 @@ impl Place {
                 Verdict::Stay(level) => return Ok((level, free)),
                 Verdict::Release => {
                     *held = false;
-                    match fs::remove_file(self.dir.join(FILE)) {
-                        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                        _ => {}
-                    }
+                    if_exists(self.disk.remove(&self.dir.join(FILE)))?;
                 }
                 Verdict::Take => match self.allocate_ballast() {
                     Ok(()) => *held = true,
                     Err(error) => {
                         tracing::debug!(%error, "cannot put the ballast file in place");
-                        drop(fs::remove_file(self.dir.join(FILE)));
+                        drop(self.disk.remove(&self.dir.join(FILE)));
                         return Ok((SpaceLevel::Short, free));
                     }
                 },
@@ -366,9 +350,8 @@ impl Place {
     }
 
     /// [`DiskReserve::hold`] without releasing the ballast.
-    fn hold(&self, file: &fs::File, bytes: u64, remains: SpaceLevel) -> io::Result<()> {
-        let there = file.metadata()?;
-        let lacks = missing(&there, bytes);
+    fn hold(&self, file: &dyn DiskFile, bytes: u64, remains: SpaceLevel) -> io::Result<()> {
+        let lacks = missing(file, bytes)?;
         if lacks == 0 {
             return Ok(());
         }
@@ -376,23 +359,16 @@ impl Place {
         // Some file systems would allocate all remaining space to the file, and then fail.
         self.require(lacks, remains)?;
 
-        allocate(file, there.len(), bytes)?;
-        if missing(&file.metadata()?, bytes) > 0 {
+        file.allocate(file.len()?..bytes)?;
+        if missing(file, bytes)? > 0 {
             // It has holes.
-            allocate(file, 0, bytes)?;
+            file.allocate(0..bytes)?;
         }
         Ok(())
     }
 
     fn allocate_ballast(&self) -> io::Result<()> {
-        let file =
-            fs::OpenOptions::new().create(true).truncate(true).write(true).open(self.dir.join(FILE))?;
-        let length = libc::off_t::try_from(self.reserve / 2).map_err(io::Error::other)?;
-        // SAFETY: the descriptor is open and the call takes no memory of ours.
-        match unsafe { libc::posix_fallocate(file.as_raw_fd(), 0, length) } {
-            0 => Ok(()),
-            error => Err(io::Error::from_raw_os_error(error)),
-        }
+        create_anew(&*self.disk, &self.dir.join(FILE))?.extend_allocated(self.reserve / 2)
     }
 }
 
@@ -402,26 +378,8 @@ pub fn is_full(error: &io::Error) -> bool {
 }
 
 /// How many of the file's first `bytes` are not allocated.
-fn missing(file: &fs::Metadata, bytes: u64) -> u64 {
-    bytes.saturating_sub(file.blocks() * 512)
-}
-
-/// Allocates blocks for a byte range of a file, without changing its length.
-fn allocate(file: &fs::File, from: u64, to: u64) -> io::Result<()> {
-    let length = |bytes| libc::off_t::try_from(bytes).map_err(io::Error::other);
-    let (from, length) = (length(from)?, length(to.saturating_sub(from).max(1))?);
-    loop {
-        // SAFETY: the descriptor is open and the call takes no memory of ours.
-        if unsafe { libc::fallocate(file.as_raw_fd(), libc::FALLOC_FL_KEEP_SIZE, from, length) } == 0 {
-            return Ok(());
-        }
-        match io::Error::last_os_error() {
-            // The file system cannot preallocate, so the free space check must suffice.
-            error if error.kind() == io::ErrorKind::Unsupported => return Ok(()),
-            error if error.kind() == io::ErrorKind::Interrupted => {}
-            error => return Err(error),
-        }
-    }
+fn missing(file: &dyn DiskFile, bytes: u64) -> io::Result<u64> {
+    Ok(bytes.saturating_sub(file.allocated()?))
 }
 
 #[cfg(test)]
@@ -450,27 +408,27 @@ mod tests {
     #[test]
     fn what_a_file_holds_is_its_own_and_leaves_its_length() {
         let dir = tempfile::tempdir().unwrap();
-        let file = fs::File::create(dir.path().join("file")).unwrap();
-        let blocks = || file.metadata().unwrap().blocks() * 512;
-        DiskReserve::unlimited().hold(&file, 1 << 20, SpaceLevel::None).unwrap();
+        let file = create_anew(&RealDisk, &dir.path().join("file")).unwrap();
+        let blocks = || file.allocated().unwrap();
+        DiskReserve::unlimited().hold(&*file, 1 << 20, SpaceLevel::None).unwrap();
         assert_eq!(blocks(), 0, "nobody asked for a reserve");
 
         let disk_reserve = DiskReserve::open(&Env::real(), dir.path(), 4 << 20);
-        disk_reserve.hold(&file, 1 << 20, SpaceLevel::None).unwrap();
+        disk_reserve.hold(&*file, 1 << 20, SpaceLevel::None).unwrap();
         assert!(blocks() >= 1 << 20);
-        assert_eq!(file.metadata().unwrap().len(), 0);
+        assert_eq!(file.len().unwrap(), 0);
 
         let before = blocks();
-        disk_reserve.hold(&file, (1 << 20) + (64 << 10), SpaceLevel::None).unwrap();
+        disk_reserve.hold(&*file, (1 << 20) + (64 << 10), SpaceLevel::None).unwrap();
         assert_eq!(blocks(), before, "a little more is there already");
 
         // With a hole in it.
         file.set_len(3 << 20).unwrap();
-        disk_reserve.hold(&file, 4 << 20, SpaceLevel::Short).unwrap();
+        disk_reserve.hold(&*file, 4 << 20, SpaceLevel::Short).unwrap();
         assert!(blocks() >= 4 << 20);
 
         let before = blocks();
-        let refused = disk_reserve.hold(&file, 1 << 50, SpaceLevel::None).unwrap_err();
+        let refused = disk_reserve.hold(&*file, 1 << 50, SpaceLevel::None).unwrap_err();
         assert!(is_full(&refused), "{refused}");
         assert_eq!(blocks(), before, "and takes nothing from others");
     }

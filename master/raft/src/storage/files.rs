@@ -1,30 +1,50 @@
-//! File helpers: atomic replacement, directory sync, page cache eviction, and the error for corrupt data.
+//! File helpers: opening, page cache eviction, and the error for corrupt data.
 
-use std::os::fd::AsRawFd;
+use dfs_env::defect::{self, Defect};
+use dfs_env::disk::{OpenMode, if_exists};
+use dfs_env::{Disk, DiskFile};
+use std::io;
 use std::path::Path;
-use std::{fs, io};
+use std::sync::Arc;
 
-/// Puts a small file in place durably and atomically.
-pub fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let temporary = path.with_extension("tmp");
-    let mut file = fs::File::create(&temporary)?;
-    io::Write::write_all(&mut file, bytes)?;
-    file.sync_all()?;
-    fs::rename(&temporary, path)?;
-    sync_dir(path.parent().unwrap_or(path))
+/// Opens a file for writing, and creates it if it is missing.
+pub fn open_or_create(disk: &dyn Disk, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+    match if_exists(disk.open(path, OpenMode::Write))? {
+        Some(file) => Ok(file),
+        None => disk.open(path, OpenMode::CreateNew),
+    }
 }
 
-/// Makes the names in a directory durable.
-pub fn sync_dir(dir: &Path) -> io::Result<()> {
-    fs::File::open(dir)?.sync_all()
+/// Creates an empty file in the place of any other.
+pub fn create_anew(disk: &dyn Disk, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+    if_exists(disk.remove(path))?;
+    disk.open(path, OpenMode::CreateNew)
 }
 
-/// Evicts a file from the page cache, so that the next read comes from the medium.
-pub fn drop_from_page_cache(file: &fs::File) {
-    // SAFETY: the descriptor is open for as long as `file` lives; the call changes no memory of ours.
-    let result = unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };
-    if result != 0 {
-        tracing::debug!(result, "posix_fadvise");
+/// Writes a file whose existence is what matters, durably. Unlike with [`Disk::replace`], an empty one needs no
+/// space, and a crash may leave any one empty.
+pub fn write_marker(disk: &dyn Disk, dir: &Path, name: &str, content: &[u8]) -> io::Result<()> {
+    let file = open_or_create(disk, &dir.join(name))?;
+    file.set_len(0)?;
+    file.write_all_at(content, 0)?;
+    file.sync_data()?;
+    disk.sync_dir(dir)
+}
+
+/// Syncs a file and evicts it from the page cache, so that reads return what is durable. A killed process may
+/// have left unsynced bytes there, and after a failed sync the kernel may keep pages that it has not written.
+pub fn settle(file: &dyn DiskFile) -> io::Result<()> {
+    file.sync_data()?;
+    if !defect::has(Defect::PageCacheTrusted) {
+        evict(file);
+    }
+    Ok(())
+}
+
+/// Evicts a file from the page cache if the system allows that, so that the next read comes from the medium.
+pub fn evict(file: &dyn DiskFile) {
+    if let Err(error) = file.forget_cached(0..u64::MAX) {
+        tracing::debug!(%error, "cannot evict a file from the page cache");
     }
 }
 

@@ -3,24 +3,24 @@
 //! `dfs cluster init` or a master's first start puts it into the data directory, so a new or unmounted disk
 //! lacks it.
 
-use super::files::sync_dir;
+use super::files::write_marker;
+use dfs_env::Disk;
+use std::io;
 use std::path::Path;
-use std::{fs, io};
 
 pub const FILE: &str = "NEW-CLUSTER";
 
-pub fn exists(dir: &Path) -> bool {
-    dir.join(FILE).exists()
+pub fn exists(disk: &dyn Disk, dir: &Path) -> bool {
+    disk.exists(&dir.join(FILE)).unwrap_or(false)
 }
 
 /// Creates the marker durably.
-pub fn create(dir: &Path) -> io::Result<()> {
-    fs::File::create(dir.join(FILE))?.sync_all()?;
-    sync_dir(dir)
+pub fn create(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    write_marker(disk, dir, FILE, b"")
 }
 
 /// Removes the marker durably.
-pub fn remove(dir: &Path) -> io::Result<()> {
-    fs::remove_file(dir.join(FILE))?;
-    sync_dir(dir)
+pub fn remove(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    disk.remove(&dir.join(FILE))?;
+    disk.sync_dir(dir)
 }

@@ -1,11 +1,12 @@
 //! A partly received checkpoint. Its file outlives the connection and the process, so a transfer can resume.
 
-use super::checkpoint::{CheckpointData, Checkpoints, Draft, PARTIAL_SUFFIX, SYNC_BYTES};
-use super::files::{invalid, sync_dir};
+use super::checkpoint::{CheckpointData, Checkpoints, Draft, DraftFile, PARTIAL_SUFFIX, SYNC_BYTES};
+use super::files::{invalid, open_or_create};
+use dfs_env::{Disk, DiskFile};
 use prost::Message;
-use std::os::unix::fs::FileExt;
+use std::io;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
+use std::sync::Arc;
 
 /// Identifies the bytes of a checkpoint. Two masters divide the same rows into different blocks.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
@@ -35,55 +36,38 @@ impl TransferId {
 pub struct PartialCheckpoint {
     pub id: TransferId,
     pub received: u64,
-    medium: Medium,
-}
-
-enum Medium {
-    File(fs::File, PathBuf),
-    Memory(Vec<u8>),
-}
-
-fn directory(checkpoints: &Checkpoints) -> Option<&Path> {
-    match checkpoints {
-        Checkpoints::Disk(dir) => Some(dir),
-        #[cfg(any(test, feature = "sim"))]
-        Checkpoints::Sim(_) => None,
-    }
-}
-
-fn open(path: PathBuf, length: u64) -> io::Result<Medium> {
-    let file = fs::OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path)?;
-    file.set_len(length)?;
-    sync_dir(path.parent().unwrap_or(&path))?;
-    Ok(Medium::File(file, path))
+    disk: Arc<dyn Disk>,
+    file: Arc<dyn DiskFile>,
+    path: PathBuf,
 }
 
 impl PartialCheckpoint {
+    fn open(checkpoints: &Checkpoints, id: TransferId, path: PathBuf, received: u64) -> io::Result<Self> {
+        let disk = Arc::clone(&checkpoints.disk);
+        let file = open_or_create(&*disk, &path)?;
+        file.set_len(received)?;
+        disk.sync_dir(&checkpoints.dir)?;
+        Ok(Self { id, received, disk, file, path })
+    }
+
     /// Begins an empty one.
     pub fn create(checkpoints: &Checkpoints, id: TransferId) -> io::Result<Self> {
-        let medium = match directory(checkpoints) {
-            Some(dir) => open(dir.join(id.file_name()), 0)?,
-            None => Medium::Memory(Vec::new()),
-        };
-        Ok(Self { id, received: 0, medium })
+        Self::open(checkpoints, id, checkpoints.dir.join(id.file_name()), 0)
     }
 
     /// Opens what an earlier process left, up to its last intact block: a power loss may have torn it.
     pub fn recover(checkpoints: &Checkpoints) -> io::Result<Option<Self>> {
-        let Some(dir) = directory(checkpoints) else { return Ok(None) };
-
         let mut found = None;
-        for entry in fs::read_dir(dir)? {
-            let path = entry?.path();
+        for path in checkpoints.disk.list(&checkpoints.dir)? {
             let Some(id) = TransferId::of_path(&path) else { continue };
             // Release 0.3.0 may have left a file of unknown length.
             if id.length == 0 || found.is_some() {
-                fs::remove_file(path)?;
+                checkpoints.disk.remove(&path)?;
                 continue;
             }
 
-            let received = CheckpointData::file(&path)?.intact_length();
-            found = Some(Self { id, received, medium: open(path, received)? });
+            let received = CheckpointData::file(&*checkpoints.disk, &path)?.intact_length();
+            found = Some(Self::open(checkpoints, id, path, received)?);
         }
         Ok(found)
     }
@@ -95,17 +79,9 @@ impl PartialCheckpoint {
         }
 
         let end = offset + bytes.len() as u64;
-        match &mut self.medium {
-            Medium::File(file, _) => {
-                file.write_all_at(bytes, offset)?;
-                if end / SYNC_BYTES > offset / SYNC_BYTES {
-                    file.sync_data()?;
-                }
-            }
-            Medium::Memory(buffer) => {
-                buffer.truncate(usize::try_from(offset).map_err(invalid)?);
-                buffer.extend(bytes);
-            }
+        self.file.write_all_at(bytes, offset)?;
+        if end / SYNC_BYTES > offset / SYNC_BYTES {
+            self.file.sync_data()?;
         }
         self.received = end;
         Ok(())
@@ -113,18 +89,12 @@ impl PartialCheckpoint {
 
     /// The bytes so far.
     pub fn data(&self) -> io::Result<CheckpointData> {
-        match &self.medium {
-            Medium::File(_, path) => CheckpointData::file(path),
-            Medium::Memory(bytes) => Ok(CheckpointData::memory(bytes.clone().into())),
-        }
+        CheckpointData::file(&*self.disk, &self.path)
     }
 
     /// Ends the transfer. The file is deleted unless the draft is kept.
     pub fn into_draft(self) -> Draft {
-        match self.medium {
-            Medium::File(file, path) => Draft::File(file, path),
-            Medium::Memory(bytes) => Draft::Memory(bytes),
-        }
+        Draft::File(DraftFile { disk: self.disk, file: self.file, path: self.path, length: self.received })
     }
 }
 
@@ -144,7 +114,7 @@ mod tests {
         let rest = writer.finish().unwrap().take();
 
         let dir = tempfile::tempdir().unwrap();
-        let start = || Checkpoints::open(dir.path().join("s")).unwrap();
+        let start = || crate::tests::checkpoints_in(dir.path());
         let id = TransferId { index: 5, length: (first.len() + rest.len()) as u64, source: 2 };
         let torn = [&first[..], &rest[..20], &[0; 100]].concat();
         PartialCheckpoint::create(&start(), id).unwrap().write_at(0, &torn).unwrap();

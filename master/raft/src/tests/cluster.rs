@@ -1,7 +1,7 @@
 //! A group of three masters over loopback, for tests.
 
 use super::{config, everything, register, registered, until};
-use crate::storage::SimStorage;
+use crate::storage::SimStore;
 use crate::{Node, Storage};
 use dfs_env::Env;
 use dfs_env::net::loopback_address;
@@ -16,8 +16,8 @@ pub struct Cluster {
     pub peers: BTreeMap<u64, String>,
     pub nodes: BTreeMap<u64, (Arc<Node>, tokio::task::JoinHandle<()>)>,
     snapshot_every: u64,
-    /// Simulated storage of each; empty: on disk.
-    pub storage: BTreeMap<u64, Arc<SimStorage>>,
+    /// The simulated state store of each; empty: on disk.
+    pub storage: BTreeMap<u64, Arc<SimStore>>,
     /// The first forms a group of one, and the others are to be added.
     joins: bool,
 }
@@ -50,10 +50,7 @@ impl Cluster {
 
         let peers = (1..=3).map(|id| (id, loopback_address())).collect();
         let home = tempfile::tempdir().unwrap();
-        let storage = (1..=3)
-            .filter(|_| sim)
-            .map(|id| (id, SimStorage::with_sync_time(Duration::from_millis(1))))
-            .collect();
+        let storage = (1..=3).filter(|_| sim).map(|id| (id, SimStore::new())).collect();
         Self { home, peers, nodes: BTreeMap::new(), snapshot_every, storage, joins: false }
     }
 

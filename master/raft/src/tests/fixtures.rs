@@ -1,11 +1,11 @@
 //! The log of each stored-data fixture gives the rows that the programs which wrote it have stored.
 
-use crate::log::disk::DiskLog;
-use crate::startup::open_disk;
+use super::checkpoints_in;
+use crate::log::LogStore;
+use crate::startup::DataDirectory;
 use crate::state::keys::tag;
 use crate::state::{Kv, MemKv, write_set};
-use crate::storage::checkpoint::{Checkpoints, RowIter, index_of};
-use crate::storage::disk_reserve::DiskReserve;
+use crate::storage::checkpoint::{RowIter, index_of};
 use crate::storage::state_store::applied_key;
 use crate::storage::state_store::opening::StoreOptions;
 use crate::types::Entry;
@@ -16,7 +16,6 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Arc;
 
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -43,9 +42,8 @@ fn rows_of(kv: &dyn Kv) -> Rows {
 fn entries(home: &Path) -> BTreeMap<u64, Entry> {
     let mut entries = BTreeMap::new();
     for master in MASTERS.iter().rev() {
-        let log = DiskLog::open(&home.join(master).join("log"), &Arc::new(DiskReserve::unlimited())).unwrap();
-        let span = log.span().unwrap();
-        let found = log.read(span.start, span.end, usize::MAX).unwrap();
+        let log = LogStore::open_offline(&home.join(master).join("log")).unwrap();
+        let found = log.read(0..u64::MAX, usize::MAX).unwrap();
         entries.extend(
             found
                 .into_iter()
@@ -61,7 +59,7 @@ fn stored_states(home: &Path) -> BTreeMap<u64, Rows> {
     let mut states = BTreeMap::new();
     let mut cluster = String::new();
     for master in MASTERS {
-        for kept in Checkpoints::open(home.join(master).join("snapshots")).unwrap().list().unwrap() {
+        for kept in checkpoints_in(&home.join(master).join("snapshots")).list().unwrap() {
             let reader = kept.1.open().unwrap();
             cluster.clone_from(&reader.header.cluster);
             states.insert(index_of(&kept), RowIter::from(reader).map(Result::unwrap).collect());
@@ -69,7 +67,8 @@ fn stored_states(home: &Path) -> BTreeMap<u64, Rows> {
     }
 
     let options = StoreOptions { engine: None, cache_bytes: 16 << 20 };
-    let opened = open_disk(&Env::real(), &home.join(MASTERS[0]), &cluster, 1, true, options, 0).unwrap();
+    let opened =
+        DataDirectory::offline(&home.join(MASTERS[0]), &cluster, 1, options).open(&Env::real()).unwrap();
     let applied = opened.store.applied().unwrap().0.unwrap().index;
     states.insert(applied, rows_of(&*opened.store));
     opened.log.close();

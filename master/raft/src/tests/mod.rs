@@ -1,7 +1,7 @@
 //! Tests of whole Raft nodes, and the helpers that they share.
 
-mod bit_flips;
 mod cluster;
+mod damaged_files;
 mod fixtures;
 mod membership;
 mod one_master;
@@ -11,15 +11,21 @@ mod suite_adapter;
 mod three_masters;
 mod trusted_store;
 
+use crate::startup::{DataDirectory, Opened};
 use crate::state::{Applied, Kv, keys, nodes};
+use crate::storage::Checkpoints;
+use crate::storage::start_error::StartError;
 use crate::storage::state_store::opening::StoreOptions;
 use crate::transport::auth::{Auth, Group};
 use crate::{Node, RaftConfig, StateEngine, Storage};
+use dfs_env::Env;
+use dfs_env::disk::RealDisk;
 use dfs_proto::token::ClusterKey;
 use dfs_proto::v1;
 use dfs_proto::v1::system::Op;
 use std::collections::BTreeMap;
 use std::fs;
+use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,6 +60,34 @@ fn config(id: u64, peers: BTreeMap<u64, String>, storage: Storage, dir: &Path) -
 
 pub fn single_master(dir: &Path) -> RaftConfig {
     config(1, BTreeMap::from([(1, "localhost:1".to_owned())]), Storage::Disk, dir)
+}
+
+/// Opens the directory of master 0 of the cluster "c".
+pub fn open_directory(dir: &Path, storage: Storage) -> Result<Opened, StartError> {
+    DataDirectory { storage, ..DataDirectory::offline(dir, "c", 0, STORE) }.open(&Env::real())
+}
+
+pub fn checkpoints_in(dir: &Path) -> Checkpoints {
+    Checkpoints::open(Arc::new(RealDisk), dir.to_owned()).unwrap()
+}
+
+/// Replaces the open files of a log with one on which writes succeed and fdatasync fails.
+pub fn break_syncs(log: &Path) {
+    let log = log.canonicalize().unwrap();
+    let unsyncable = fs::File::options().write(true).open("/dev/null").unwrap();
+    let mut broken = 0;
+
+    for entry in fs::read_dir("/proc/self/fd").unwrap() {
+        let path = entry.unwrap().path();
+        let Ok(target) = fs::read_link(&path) else { continue };
+        if target.parent() == Some(&log) && target.extension().is_some_and(|extension| extension == "wal") {
+            let number = path.file_name().unwrap().to_string_lossy().parse().unwrap();
+            // SAFETY: it replaces a descriptor of the log's file, whose owner goes on using the number.
+            assert!(unsafe { libc::dup2(unsyncable.as_raw_fd(), number) } >= 0);
+            broken += 1;
+        }
+    }
+    assert!(broken > 0, "no log file is open");
 }
 
 /// The message authenticator of master `id`.

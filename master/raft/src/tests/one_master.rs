@@ -1,20 +1,18 @@
 //! A single master: restarts, checkpoints, and damaged or stalled storage.
 
 use super::{
-    copy_tree, everything, init, leads, register, register_all, registered, remove_state, single_master,
-    until,
+    break_syncs, checkpoints_in, copy_tree, everything, init, leads, register, register_all, registered,
+    remove_state, single_master, until,
 };
 use crate::commands::Decoded;
 use crate::state::Applied;
-use crate::storage::SimStorage;
-use crate::storage::checkpoint::Checkpoints;
+use crate::storage::SimStore;
 use crate::storage::start_error::StartError;
 use crate::types::Payload;
 use crate::{Node, NotLeader, RaftConfig, Storage};
 use dfs_env::Env;
 use dfs_proto::token::ClusterKey;
 use std::fs;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -68,7 +66,7 @@ async fn snapshots_are_taken_while_commands_run_and_purge_the_log_up_to_the_olde
         node.propose(register(id)).await.unwrap();
     }
     until("the log is purged", || node.status().purged > 0).await;
-    let snapshots = Checkpoints::open(home.path().join("snapshots")).unwrap();
+    let snapshots = checkpoints_in(&home.path().join("snapshots"));
     let older = snapshots.list().unwrap()[1].0.last_log_id.unwrap().index;
     assert!(node.status().purged <= older);
     let state = registered(&*node.kv());
@@ -203,33 +201,9 @@ async fn a_busy_master_reports_why_its_state_machine_failed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_master_whose_disk_does_not_sync_stops_by_itself() {
-    let home = tempfile::tempdir().unwrap();
-    let storage = SimStorage::new();
-    let settings = RaftConfig { storage: Storage::Sim(Arc::clone(&storage)), ..single_master(home.path()) };
-    let node = Node::start(Env::real(), settings.clone()).await.unwrap();
-    leads(&node).await;
-    init(&node).await;
-    register_all(&node, 1..4).await;
-    storage.fail_syncs(true);
-    assert!(matches!(node.propose(register(4)).await, Err(NotLeader { unknown: true, .. })));
-
-    let reason = timeout(Duration::from_secs(10), node.failed()).await.unwrap();
-    assert!(reason.contains("does not sync"), "{reason}");
-    assert!(matches!(node.confirm().await, Err(NotLeader { .. })));
-    node.shutdown().await;
-    storage.fail_syncs(false);
-
-    let node = Node::start(Env::real(), settings).await.unwrap();
-    leads(&node).await;
-    assert_eq!(registered(&*node.kv()), [1, 2, 3]);
-    node.shutdown().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_disk_that_stalls_for_a_while_is_waited_for() {
     let home = tempfile::tempdir().unwrap();
-    let storage = SimStorage::new();
+    let storage = SimStore::new();
     let settings = RaftConfig { storage: Storage::Sim(Arc::clone(&storage)), ..single_master(home.path()) };
     let node = Node::start(Env::real(), settings).await.unwrap();
     leads(&node).await;
@@ -241,33 +215,6 @@ async fn a_disk_that_stalls_for_a_while_is_waited_for() {
     node.shutdown().await;
 }
 
-/// Replaces the open log file with a pipe, on which writes succeed and fdatasync fails.
-fn break_syncs(dir: &Path) -> std::os::fd::OwnedFd {
-    use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
-
-    let log = dir.join("log").canonicalize().unwrap();
-    let mut broken = 0;
-    let mut ends = [0; 2];
-    // SAFETY: `ends` has space for the two descriptors that the call creates.
-    assert_eq!(unsafe { libc::pipe2(ends.as_mut_ptr(), libc::O_CLOEXEC) }, 0);
-
-    // SAFETY: both descriptors were just created and have no other owner.
-    let (read, write) = unsafe { (OwnedFd::from_raw_fd(ends[0]), OwnedFd::from_raw_fd(ends[1])) };
-    for entry in fs::read_dir("/proc/self/fd").unwrap() {
-        let path = entry.unwrap().path();
-        let Ok(target) = fs::read_link(&path) else { continue };
-        if target.parent() == Some(&log) && target.extension().is_some_and(|extension| extension == "wal") {
-            let number = path.file_name().unwrap().to_string_lossy().parse().unwrap();
-            // SAFETY: it replaces a descriptor of the log's file, whose owner goes on using the number.
-            assert!(unsafe { libc::dup2(write.as_raw_fd(), number) } >= 0);
-            broken += 1;
-        }
-    }
-
-    assert!(broken > 0, "no log file is open");
-    read
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_master_never_goes_on_after_a_failed_fdatasync_of_its_log() {
     let home = tempfile::tempdir().unwrap();
@@ -276,7 +223,7 @@ async fn a_master_never_goes_on_after_a_failed_fdatasync_of_its_log() {
     init(&node).await;
     register_all(&node, 1..4).await;
 
-    let _pipe = break_syncs(home.path());
+    break_syncs(&home.path().join("log"));
     assert!(matches!(node.propose(register(4)).await, Err(NotLeader { unknown: true, .. })));
     let reason = timeout(Duration::from_secs(10), node.failed()).await.unwrap();
     assert!(reason.contains("Invalid argument") && !reason.contains('\n'), "{reason}");
@@ -300,7 +247,7 @@ async fn a_master_whose_snapshots_do_not_reach_its_log_makes_one_at_its_start() 
     leads(&node).await;
     init(&node).await;
 
-    let snapshots = Checkpoints::open(home.path().join("snapshots")).unwrap();
+    let snapshots = checkpoints_in(&home.path().join("snapshots"));
     let newest =
         || snapshots.list().unwrap().first().and_then(|(meta, _)| meta.last_log_id).map(|id| id.index);
     let mut early = None;

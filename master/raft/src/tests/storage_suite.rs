@@ -1,12 +1,11 @@
-//! openraft's storage suite, on disk and on simulated storage.
+//! openraft's storage suite.
 
-use super::STORE;
+use super::open_directory;
 use super::suite_adapter::WithCheckpoints;
 use crate::log::LogStore;
 use crate::replica::ReplicaState;
-use crate::startup::{open_disk, open_sim};
 use crate::state_machine::StateMachine;
-use crate::storage::SimStorage;
+use crate::storage::Storage;
 use crate::types::{StorageError, StorageIOError, TypeConfig};
 use dfs_env::Env;
 use openraft::AnyError;
@@ -15,7 +14,6 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 
 struct Builder {
-    sim: bool,
     /// openraft's suite drops its guard before the log's handles; directories live until the test ends.
     dirs: Mutex<Vec<tempfile::TempDir>>,
 }
@@ -26,15 +24,9 @@ pub fn storage_error(error: impl std::fmt::Display) -> StorageError {
 
 impl StoreBuilder<TypeConfig, LogStore, WithCheckpoints> for Builder {
     async fn build(&self) -> Result<((), LogStore, WithCheckpoints), StorageError> {
-        let opened = if self.sim {
-            open_sim(&SimStorage::new(), "c", 0, false).map_err(storage_error)?
-        } else {
-            let dir = tempfile::tempdir().map_err(storage_error)?;
-            let opened =
-                open_disk(&Env::real(), dir.path(), "c", 0, false, STORE, 0).map_err(storage_error)?;
-            self.dirs.lock().push(dir);
-            opened
-        };
+        let dir = tempfile::tempdir().map_err(storage_error)?;
+        let opened = open_directory(dir.path(), Storage::Disk).map_err(storage_error)?;
+        self.dirs.lock().push(dir);
 
         let shared = ReplicaState::new(
             Env::real(),
@@ -50,13 +42,13 @@ impl StoreBuilder<TypeConfig, LogStore, WithCheckpoints> for Builder {
     }
 }
 
-/// All of openraft's suite except two tests, which append an entry twice and leave a gap. The disk log
+/// All of openraft's suite except two tests, which append an entry twice and leave a gap. The log
 /// refuses both, and Raft does neither.
 #[test]
 fn openrafts_suite_passes_on_disk() {
     type Disk = Suite<TypeConfig, LogStore, WithCheckpoints, Builder, ()>;
 
-    let builder = Builder { sim: false, dirs: Mutex::default() };
+    let builder = Builder { dirs: Mutex::default() };
     let runtime = tokio::runtime::Runtime::new().unwrap();
     macro_rules! run {
         ($($name:ident)*) => {$(
@@ -79,9 +71,4 @@ fn openrafts_suite_passes_on_disk() {
         purge_logs_upto_20 delete_logs_since_11 delete_logs_since_0 append_to_log snapshot_meta apply_single
         apply_multiple);
     runtime.block_on(Disk::transfer_snapshot(&builder)).unwrap();
-}
-
-#[test]
-fn openrafts_suite_passes_on_simulated_storage() {
-    Suite::test_all(Builder { sim: true, dirs: Mutex::default() }).unwrap();
 }

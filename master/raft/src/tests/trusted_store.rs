@@ -1,12 +1,11 @@
 //! Masters with a durable state store: purging without checkpoints, and checkpoints on demand.
 
 use super::cluster::Cluster;
-use super::{command, until};
+use super::{checkpoints_in, command, until};
 use crate::log::LogStore;
-use crate::log::sim::SimLog;
 use crate::startup::reconcile_store;
 use crate::state::Kv;
-use crate::storage::SimStorage;
+use crate::storage::SimStore;
 use crate::storage::checkpoint::{CheckpointWriter, Checkpoints, snapshot_id};
 use crate::storage::disk_reserve::DiskReserve;
 use crate::storage::raft_meta::{AppliedRow, LogId, SnapshotMeta};
@@ -16,6 +15,8 @@ use dfs_proto::v1;
 use dfs_proto::v1::system::Op;
 use openraft::CommittedLeaderId;
 use openraft::storage::RaftLogStorage;
+use std::fs;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -36,14 +37,28 @@ async fn purged_at_level(level: u32) -> Cluster {
     cluster
 }
 
+fn checkpoint_files(cluster: &Cluster, id: u64) -> impl Iterator<Item = PathBuf> {
+    let paths = fs::read_dir(cluster.dir(id).join("snapshots")).unwrap().map(|entry| entry.unwrap().path());
+    paths.filter(|path| path.extension().is_some_and(|extension| extension == "snapshot"))
+}
+
 fn checkpoints(cluster: &Cluster) -> usize {
-    cluster.storage.values().map(|storage| storage.snapshots.lock().len()).sum()
+    (1..=3).map(|id| checkpoint_files(cluster, id).count()).sum()
+}
+
+fn damage_checkpoints(cluster: &Cluster, id: u64) {
+    for path in checkpoint_files(cluster, id) {
+        // A newer one may just have replaced it.
+        let Ok(file) = fs::File::options().write(true).open(path) else { continue };
+        file.set_len(file.metadata().unwrap().len() - 1).unwrap();
+    }
 }
 
 async fn wipe_follower(cluster: &mut Cluster) {
     let id = cluster.leader().await % 3 + 1;
     cluster.down(id).await;
-    cluster.storage[&id].copy_from(&SimStorage::new()).unwrap();
+    fs::remove_dir_all(cluster.dir(id)).unwrap();
+    cluster.storage[&id].copy_from(&SimStore::new()).unwrap();
     cluster.up(id).await;
 }
 
@@ -54,7 +69,7 @@ async fn the_synced_store_and_the_log_survive_a_power_loss_without_a_checkpoint(
 
     for id in 1..=3 {
         cluster.down(id).await;
-        assert!(cluster.storage[&id].crash(&mut || 1).unwrap().state_lost);
+        cluster.storage[&id].cut_power().unwrap();
     }
     for id in 1..=3 {
         cluster.up(id).await;
@@ -75,13 +90,9 @@ async fn a_checkpoint_is_written_for_a_wiped_follower_and_deleted_afterwards() {
 #[tokio::test(flavor = "multi_thread")]
 async fn below_level_7_checkpoints_are_kept_and_damaged_ones_are_replaced_for_a_follower() {
     let mut cluster = purged_at_level(6).await;
-    assert_eq!(checkpoints(&cluster), 6);
+    until("each has two checkpoints", || checkpoints(&cluster) == 6).await;
 
-    for storage in cluster.storage.values() {
-        for (_, bytes) in &mut *storage.snapshots.lock() {
-            bytes.truncate(bytes.len() - 1);
-        }
-    }
+    (1..=3).for_each(|id| damage_checkpoints(&cluster, id));
     wipe_follower(&mut cluster).await;
     cluster.agree(&ROWS.collect::<Vec<_>>()).await;
     cluster.stop().await;
@@ -125,11 +136,8 @@ async fn a_damaged_checkpoint_that_was_never_installed_does_not_cost_the_store()
     let id = cluster.leader().await % 3 + 1;
     cluster.down(id).await;
 
-    let storage = Arc::clone(&cluster.storage[&id]);
-    add_checkpoint(&Checkpoints::Sim(Arc::clone(&storage)), &[(vec![2], vec![])]);
-    for (_, bytes) in &mut *storage.snapshots.lock() {
-        bytes.truncate(bytes.len() - 1);
-    }
+    add_checkpoint(&checkpoints_in(&cluster.dir(id).join("snapshots")), &[(vec![2], vec![])]);
+    damage_checkpoints(&cluster, id);
 
     cluster.up(id).await;
     cluster.agree(&ROWS.collect::<Vec<_>>()).await;
@@ -170,10 +178,9 @@ async fn a_store_that_is_behind_the_log_makes_room_for_its_replacement() {
     store.replace(None).unwrap();
     assert!(home.path().join("state-fjall-1").exists());
 
-    let storage = SimStorage::new();
-    let snapshots = Checkpoints::Sim(Arc::clone(&storage));
+    let snapshots = checkpoints_in(&home.path().join("snapshots"));
     add_checkpoint(&snapshots, &[(vec![2], vec![7; 3 << 20])]);
-    let mut log = LogStore::Sim(SimLog::open(storage));
+    let mut log = LogStore::open_offline(&home.path().join("log")).unwrap();
     log.purge(log_id(10_000)).await.unwrap();
 
     assert_eq!(reconcile_store(&log, &snapshots, &store, Ok(()), false).unwrap(), None);

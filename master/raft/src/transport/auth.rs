@@ -11,6 +11,7 @@ use crate::codec::{Body, Envelope};
 use crate::storage::files::invalid;
 use crate::storage::identity::{self, KnownLevel};
 use bytes::Bytes;
+use dfs_env::Disk;
 use dfs_proto::token::ClusterKey;
 use dfs_proto::{FeatureLevel, v1};
 use parking_lot::Mutex;
@@ -53,7 +54,7 @@ pub struct Group {
     number: AtomicU64,
     /// Set while the master has no history and may adopt that of the group that adds it: the directory that
     /// records the choice.
-    empty: Mutex<Option<PathBuf>>,
+    empty: Mutex<Option<(Arc<dyn Disk>, PathBuf)>>,
     level: Arc<KnownLevel>,
     history: Arc<KnownHistory>,
     /// The address of the last master that was refused as one of another group. A leaf lock.
@@ -61,11 +62,11 @@ pub struct Group {
 }
 
 impl Group {
-    /// The group of a data directory; `empty`: its master has no history yet.
-    pub fn new(number: u64, dir: PathBuf, empty: bool) -> Self {
+    /// The group of a data directory. `empty`: that directory, if its master has no history yet.
+    pub fn new(number: u64, empty: Option<(Arc<dyn Disk>, PathBuf)>) -> Self {
         Self {
             number: AtomicU64::new(number),
-            empty: Mutex::new(empty.then_some(dir)),
+            empty: Mutex::new(empty),
             level: Arc::default(),
             history: Arc::default(),
             rival: Mutex::default(),
@@ -111,14 +112,14 @@ impl Group {
                  emptied, or, if its group still serves, that of the restored master";
             return Err(Status::failed_precondition(text));
         }
-        let Some(dir) = empty.as_ref() else {
+        let Some((disk, dir)) = empty.as_ref() else {
             let text = "this master predates the last restore or recovery: its data directory must be \
                  emptied, or, if its group still serves, that of the restored master";
             return Err(Status::failed_precondition(text));
         };
 
         // This happens once per data directory, before it stores anything of that history.
-        identity::set_group(dir, theirs).map_err(|error| Status::internal(error.to_string()))?;
+        identity::set_group(&**disk, dir, theirs).map_err(|error| Status::internal(error.to_string()))?;
         self.number.store(theirs, Ordering::Release);
         *empty = None;
         Ok(())
@@ -275,6 +276,7 @@ mod tests {
     use super::*;
     use crate::codec;
     use crate::codec::ProbeRow;
+    use dfs_env::disk::RealDisk;
 
     fn auth(id: u64, key: &[u8]) -> Auth {
         let key = ClusterKey::new(key).unwrap();
@@ -284,17 +286,17 @@ mod tests {
     #[test]
     fn masters_of_different_histories_reject_each_other() {
         let dir = tempfile::tempdir().unwrap();
-        drop(identity::claim(dir.path(), "c", 2, false).unwrap());
+        drop(identity::claim(&RealDisk, dir.path(), "c", 2, false).unwrap());
         let of = |id, group| Auth { group: Arc::new(group), ..auth(id, b"0123456789abcdef") };
         let probe = |from: &Auth, to: u64| from.seal(to, 7, Body::Probe(ProbeRow::default()));
-        let restored = of(1, Group::new(5, PathBuf::new(), false));
-        let old = of(2, Group::new(0, PathBuf::new(), false));
+        let restored = of(1, Group::new(5, None));
+        let old = of(2, Group::new(0, None));
         for (from, to, at) in [(&restored, 2, &old), (&old, 1, &restored)] {
             let refused = at.open(probe(from, to)).unwrap_err();
             assert!(refused.message().contains("must be emptied"), "{refused}");
         }
 
-        let new = of(2, Group::new(0, dir.path().to_owned(), true));
+        let new = of(2, Group::new(0, Some((Arc::new(RealDisk), dir.path().to_owned()))));
         new.open(probe(&restored, 2)).unwrap();
         restored.open(probe(&new, 1)).unwrap();
         assert!(new.open(probe(&of(3, Group::default()), 2)).is_err(), "it has a history now");
@@ -302,7 +304,7 @@ mod tests {
         let identity = std::fs::read_to_string(dir.path().join("IDENTITY")).unwrap();
         assert!(identity.contains("group = 5"), "{identity}");
         // A master that has received an append from its own group has a history, even without a restart.
-        let taken_in = of(3, Group::new(0, dir.path().to_owned(), true));
+        let taken_in = of(3, Group::new(0, Some((Arc::new(RealDisk), dir.path().to_owned()))));
         taken_in.open(probe(&old, 3)).unwrap();
         taken_in.open(old.seal(3, 8, Body::Append(codec::AppendRow::default()))).unwrap();
         assert!(taken_in.open(probe(&restored, 3)).is_err());

@@ -8,17 +8,12 @@
 
 use crate::RaftConfig;
 use crate::codec::{MarkRow, MarksRow};
-use crate::storage::Storage;
-use crate::storage::files::replace_file;
 use crate::storage::raft_meta::{self, LogId, Vote};
-#[cfg(any(test, feature = "sim"))]
-use crate::storage::sim::SimStorage;
 use dfs_env::Env;
 use dfs_proto::checksum::crc32c;
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use std::collections::BTreeMap;
-use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -91,17 +86,10 @@ impl Marks {
     }
 }
 
-#[derive(Clone)]
-enum Place {
-    Disk(PathBuf),
-    #[cfg(any(test, feature = "sim"))]
-    Sim(Arc<SimStorage>),
-}
-
 /// Keeps the marks across restarts.
 pub struct MarksFile {
     env: Env,
-    place: Place,
+    path: PathBuf,
     marks: Arc<Marks>,
     /// What was written last. Held while the file is replaced.
     saved: Mutex<Vec<u8>>,
@@ -110,22 +98,11 @@ pub struct MarksFile {
 impl MarksFile {
     /// Reads the saved marks into `marks`.
     pub fn load(env: &Env, config: &RaftConfig, marks: Arc<Marks>) -> Arc<Self> {
-        let place = match &config.storage {
-            Storage::Disk => Place::Disk(config.dir.join(FILE)),
-            #[cfg(any(test, feature = "sim"))]
-            Storage::Sim(storage) => Place::Sim(Arc::clone(storage)),
-        };
-
-        let bytes = match &place {
-            Place::Disk(path) => std::fs::read(path).ok(),
-            #[cfg(any(test, feature = "sim"))]
-            Place::Sim(storage) => storage.marks.lock().clone(),
-        };
-
-        if bytes.is_some_and(|bytes| !marks.decode(&bytes)) {
+        let path = config.dir.join(FILE);
+        if env.disk.read(&path).is_ok_and(|bytes| !marks.decode(&bytes)) {
             tracing::warn!("the file {FILE} is damaged and is ignored; the master writes a new one");
         }
-        Arc::new(Self { env: env.clone(), place, saved: Mutex::new(marks.encode()), marks })
+        Arc::new(Self { env: env.clone(), path, saved: Mutex::new(marks.encode()), marks })
     }
 
     /// Writes the marks if they have changed. Blocks.
@@ -136,16 +113,7 @@ impl MarksFile {
             return;
         }
 
-        let written: io::Result<()> = match &self.place {
-            Place::Disk(path) => replace_file(path, &bytes),
-            #[cfg(any(test, feature = "sim"))]
-            Place::Sim(storage) => {
-                *storage.marks.lock() = Some(bytes.clone());
-                Ok(())
-            }
-        };
-
-        match written {
+        match self.env.disk.replace(&self.path, &bytes) {
             Ok(()) => *saved = bytes,
             // The log reports a full or broken disk.
             Err(error) => tracing::debug!(%error, "cannot write the file {FILE}"),

@@ -19,16 +19,15 @@
 //! admitted, also after a restart. Rollback detection covers it like a member, since its directory may be a
 //! copy from that time.
 
-use crate::storage::files::sync_dir;
-use crate::storage::join_marker::{FILE, FOUNDING, write_note};
+use crate::storage::files::write_marker;
+use crate::storage::join_marker::{FILE, FOUNDING};
 use crate::storage::raft_meta::{LogId, Vote};
-#[cfg(any(test, feature = "sim"))]
-use crate::storage::sim::SimStorage;
+use dfs_env::Disk;
+use dfs_env::disk::if_exists;
 use parking_lot::Mutex;
+use std::io;
 use std::path::{Path, PathBuf};
-#[cfg(any(test, feature = "sim"))]
 use std::sync::Arc;
-use std::{fs, io};
 use tokio::sync::watch;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,7 +39,8 @@ enum Stage {
 
 /// Whether this master is joining.
 pub struct Joining {
-    place: Place,
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
     stage: watch::Sender<Stage>,
     /// The leader that the voters confirmed last, and the entry of the membership that they were counted by.
     confirmed: Mutex<Option<(Vote, Option<LogId>)>>,
@@ -50,46 +50,25 @@ pub struct Joining {
     pub transition: tokio::sync::Mutex<()>,
 }
 
-enum Place {
-    Disk(PathBuf),
-    #[cfg(any(test, feature = "sim"))]
-    Sim(Arc<SimStorage>),
-}
-
 impl Joining {
     /// Reads the joining state of a data directory.
     ///
     /// # Errors
     /// When it cannot be read.
-    pub fn of_dir(dir: &Path) -> io::Result<Self> {
-        let path = dir.join(FILE);
-        let note = match fs::read(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            read => Some(read?),
-        };
-        Ok(Self::new(Place::Disk(path), note.as_deref()))
-    }
-
-    /// Reads the joining state of simulated storage.
-    #[cfg(any(test, feature = "sim"))]
-    pub fn of_sim(storage: &Arc<SimStorage>) -> Self {
-        let note = storage.joining.lock().clone();
-        Self::new(Place::Sim(Arc::clone(storage)), note.as_deref())
-    }
-
-    fn new(place: Place, note: Option<&[u8]>) -> Self {
-        let stage = match note {
+    pub fn of_dir(disk: &Arc<dyn Disk>, dir: &Path) -> io::Result<Self> {
+        let stage = match if_exists(disk.read(&dir.join(FILE)))?.as_deref() {
             None => Stage::Member,
             Some(FOUNDING) => Stage::Admitted,
             Some(_) => Stage::Unconfirmed,
         };
-        Self {
-            place,
+        Ok(Self {
+            disk: Arc::clone(disk),
+            dir: dir.to_owned(),
             stage: watch::Sender::new(stage),
             confirmed: Mutex::default(),
             goal: Mutex::default(),
             transition: tokio::sync::Mutex::default(),
-        }
+        })
     }
 
     pub fn active(&self) -> bool {
@@ -157,14 +136,7 @@ impl Joining {
     }
 
     fn write(&self, content: &[u8]) -> io::Result<()> {
-        match &self.place {
-            Place::Disk(path) => write_note(path, content),
-            #[cfg(any(test, feature = "sim"))]
-            Place::Sim(storage) => {
-                *storage.joining.lock() = Some(content.to_vec());
-                Ok(())
-            }
-        }
+        write_marker(&*self.disk, &self.dir, FILE, content)
     }
 
     /// Whether a candidate whose log ends with `last` may be voted for.
@@ -187,17 +159,8 @@ impl Joining {
     /// # Errors
     /// When the note cannot be removed; then this master goes on joining.
     pub fn end(&self) -> io::Result<()> {
-        match &self.place {
-            Place::Disk(path) => {
-                match fs::remove_file(path) {
-                    Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                    _ => {}
-                }
-                sync_dir(path.parent().unwrap_or(path))?;
-            }
-            #[cfg(any(test, feature = "sim"))]
-            Place::Sim(storage) => *storage.joining.lock() = None,
-        }
+        if_exists(self.disk.remove(&self.dir.join(FILE)))?;
+        self.disk.sync_dir(&self.dir)?;
         self.stage.send_replace(Stage::Member);
         Ok(())
     }
@@ -212,6 +175,8 @@ pub const LOG_MISSING: &str = "this master is joining and lacks the entries that
 mod tests {
     use super::*;
     use crate::storage::join_marker;
+    use dfs_env::Env;
+    use dfs_env::disk::RealDisk;
     use openraft::CommittedLeaderId;
 
     fn id(term: u64, index: u64) -> LogId {
@@ -221,10 +186,10 @@ mod tests {
     #[test]
     fn a_joining_master_votes_once_it_has_what_a_leader_committed_in_its_own_term() {
         let dir = tempfile::tempdir().unwrap();
-        assert!(!Joining::of_dir(dir.path()).unwrap().active());
-        join_marker::create(dir.path()).unwrap();
+        assert!(!Joining::of_dir(&Env::real().disk, dir.path()).unwrap().active());
+        join_marker::create(&RealDisk, dir.path()).unwrap();
 
-        let joining = Joining::of_dir(dir.path()).unwrap();
+        let joining = Joining::of_dir(&Env::real().disk, dir.path()).unwrap();
         assert!(joining.active() && joining.may_vote(Some(&id(0, 0))) && !joining.may_vote(Some(&id(1, 4))));
         let leader = Vote::new_committed(3, 1);
         // A new leader does not know yet what was committed before it.
@@ -235,14 +200,14 @@ mod tests {
         assert!(joining.caught_up(&leader, Some(&id(3, 20)), Some(&id(3, 9))));
         joining.end().unwrap();
         assert!(joining.may_vote(Some(&id(1, 4))));
-        assert!(!Joining::of_dir(dir.path()).unwrap().active());
+        assert!(!Joining::of_dir(&Env::real().disk, dir.path()).unwrap().active());
     }
 
     #[test]
     fn only_a_vote_for_the_founder_admits_across_a_restart() {
         let dir = tempfile::tempdir().unwrap();
-        let reopen = || Joining::of_dir(dir.path()).unwrap();
-        join_marker::create(dir.path()).unwrap();
+        let reopen = || Joining::of_dir(&Env::real().disk, dir.path()).unwrap();
+        join_marker::create(&RealDisk, dir.path()).unwrap();
         reopen().admit();
         assert!(!reopen().is_admitted());
         reopen().admit_as_founding().unwrap();
@@ -257,11 +222,11 @@ mod tests {
     #[test]
     fn a_rollback_withdraws_the_admission_of_a_founding_master() {
         let dir = tempfile::tempdir().unwrap();
-        join_marker::create(dir.path()).unwrap();
-        let joining = Joining::of_dir(dir.path()).unwrap();
+        join_marker::create(&RealDisk, dir.path()).unwrap();
+        let joining = Joining::of_dir(&Env::real().disk, dir.path()).unwrap();
         joining.admit_as_founding().unwrap();
         assert!(joining.begin_again() && !joining.is_admitted());
         joining.save().unwrap();
-        assert!(!Joining::of_dir(dir.path()).unwrap().is_admitted());
+        assert!(!Joining::of_dir(&Env::real().disk, dir.path()).unwrap().is_admitted());
     }
 }

@@ -1,14 +1,13 @@
 //! The data directory of a restore: what may be removed from it before, and who owns it afterwards.
 
-use crate::raft::log::disk::DiskLog;
-use crate::storage::disk_reserve::DiskReserve;
-use crate::storage::files::sync_dir;
+use crate::raft::log::LogStore;
 use crate::storage::identity::RESTORING;
 use crate::storage::join_marker;
+use dfs_env::Disk;
+use dfs_env::disk::RealDisk;
 use dfs_proto::access::REVOCATIONS_FILE;
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::Path;
-use std::sync::Arc;
 use std::{fs, io};
 
 /// Whether a master has only waited on this locked directory, and has received nothing.
@@ -19,7 +18,7 @@ pub fn is_unused(dir: &Path) -> io::Result<bool> {
         return Ok(false);
     }
 
-    let log = DiskLog::open(&dir.join("log"), &Arc::new(DiskReserve::unlimited()))?;
+    let log = LogStore::open_offline(&dir.join("log"))?;
     let ends = log.ends();
     log.close();
     Ok(ends? == (None, None) && !dir.join("log.old").exists())
@@ -53,7 +52,7 @@ pub fn clear(dir: &Path) -> io::Result<()> {
     // Last, so that a repeated restore resumes this.
     match fs::remove_file(dir.join(RESTORING)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => sync_dir(dir),
+        _ => RealDisk.sync_dir(dir),
     }
 }
 

@@ -17,16 +17,17 @@ pub(super) mod original;
 use super::source::{Source, Summary};
 use crate::Config;
 use crate::access::revocation;
-use crate::raft::log::disk::DiskLog;
+use crate::raft::log::LogStore;
 use crate::state::feature_level;
 use crate::state::restored::{Base, Restoring};
 use crate::storage::checkpoint::{CheckpointWriter, Checkpoints, snapshot_id};
-use crate::storage::disk_reserve::DiskReserve;
-use crate::storage::files::{self, replace_file, sync_dir};
+use crate::storage::files;
 use crate::storage::identity::{self, RESTORING};
 use crate::storage::raft_meta::{AppliedRow, LogId, Membership, StoredMembership, Vote, applied_row};
 use crate::storage::start_error::StartError;
+use dfs_env::Disk;
 use dfs_env::Env;
+use dfs_env::disk::RealDisk;
 use dfs_proto::FeatureLevel;
 use dfs_proto::access::{Authentication, REVOCATIONS_FILE};
 use dfs_proto::v1::{ClusterRow, SignedRevocations};
@@ -157,7 +158,7 @@ impl Restore {
             return Err(StartError::Usage(text));
         }
 
-        let lock = identity::lock(&self.dir)?;
+        let lock = identity::lock(&RealDisk, &self.dir)?;
         let failed =
             |error: io::Error| StartError::Failed(format!("data directory {}: {error}", self.dir.display()));
         if directory::is_unused(&self.dir).map_err(failed)? {
@@ -168,7 +169,7 @@ impl Restore {
             clear(&self.dir).map_err(failed)?;
         }
 
-        if let Some(name) = identity::foreign(&self.dir).map_err(failed)? {
+        if let Some(name) = identity::foreign(&RealDisk, &self.dir).map_err(failed)? {
             let dir = self.dir.display();
             let text =
                 format!("data directory {dir}: it is not empty (it holds {name}): restore into an empty one");
@@ -188,20 +189,19 @@ impl Restore {
         let this = self.clone();
         let cluster =
             env.blocking(move || this.write_checkpoint(&cluster, trust_clock).map(|()| cluster)).await?;
-        let dir = self.dir.join("log");
-        let log = env.blocking(move || DiskLog::open(&dir, &Arc::new(DiskReserve::unlimited()))).await?;
-        let saved = log.save_vote(Vote::new(self.now_ms, self.id)).await;
         let this = self.clone();
 
         env.blocking(move || {
+            let log = LogStore::open_offline(&this.dir.join("log"))?;
+            let saved = log.set_vote(Vote::new(this.now_ms, this.id));
             log.close();
             saved?;
             if !revocations.lists.is_empty() {
-                replace_file(&this.dir.join(REVOCATIONS_FILE), &revocations.encode_to_vec())?;
+                RealDisk.replace(&this.dir.join(REVOCATIONS_FILE), &revocations.encode_to_vec())?;
             }
-            sync_dir(&this.dir)?;
+            RealDisk.sync_dir(&this.dir)?;
             fs::rename(this.dir.join(RESTORING), this.dir.join("IDENTITY"))?;
-            sync_dir(&this.dir)
+            RealDisk.sync_dir(&this.dir)
         })
         .await?;
         Ok(cluster)
@@ -210,7 +210,7 @@ impl Restore {
     fn write_identity(&self, level: FeatureLevel) -> io::Result<()> {
         let identity =
             identity::text(&self.cluster, self.id, self.now_ms, level).map_err(io::Error::other)?;
-        replace_file(&self.dir.join(RESTORING), identity.as_bytes())
+        RealDisk.replace(&self.dir.join(RESTORING), identity.as_bytes())
     }
 
     fn write_checkpoint(&self, cluster: &ClusterRow, trust_clock: bool) -> io::Result<()> {
@@ -222,7 +222,7 @@ impl Restore {
         }
 
         self.write_identity(level)?;
-        let snapshots = Checkpoints::open(self.dir.join("snapshots"))?;
+        let snapshots = Checkpoints::open(Arc::new(RealDisk), self.dir.join("snapshots"))?;
         let header = self.header(&reader.header);
         let mut writer = CheckpointWriter::at_level(snapshots.draft("restore")?, &header, level)?;
         let restoring = Restoring::new(Base::of_second(self.now_ms / 1000), self.discard_newer);

@@ -100,7 +100,7 @@ impl ReportQueue {
 
         let is_far_back = reconciler.backlog.fetch_add(1, Ordering::AcqRel) >= IN_MEMORY_MAX;
         let master = &reconciler.manager.leader.master;
-        let report = match &master.node.dir {
+        let report = match master.node.scratch_dir() {
             Some(dir) if is_far_back && master.node.has_disk_space() => {
                 self.spool.store(&master.env, dir, part.report).await
             }

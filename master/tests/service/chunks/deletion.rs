@@ -74,11 +74,11 @@ async fn just_unused(master: &Master) -> (u64, Vec<Daemon>) {
 #[cfg(feature = "sim")]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_is_being_listed_when_its_chunk_is_due_is_deleted() {
-    use dfs_master::storage::{SimStorage, Storage};
+    use dfs_master::storage::{SimStore, Storage};
     use std::sync::Arc;
 
     let dir = tempfile::tempdir().unwrap();
-    let log = SimStorage::new();
+    let log = SimStore::new();
     let storage = Storage::Sim(Arc::clone(&log));
     let master = start_with(Config { keep_deleted: DROP_DELAY, storage, ..config(dir.path()) }).await;
     let (id, _daemons) = just_unused(&master).await;

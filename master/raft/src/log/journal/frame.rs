@@ -7,13 +7,15 @@
 //! u64 file   u32 offset   u32 length   u16 part   u16 version   488 bytes of the write   u32 CRC-32C
 //! ```
 //!
-//! Numbers are big endian. An unused sector is a frame of length 0.
+//! Numbers are big endian. An unused sector is a frame of length 0. From level 8 the version is 2, and the
+//! checksum begins with the sector's number as a u64.
 
-use crate::log::torn_tail::SECTOR;
+use crate::log::framing::{Format, SECTOR};
 use bytes::{Buf, BufMut};
-use dfs_proto::checksum::crc32c;
+use dfs_proto::checksum::{crc32c, crc32c_append};
 
-const VERSION: u16 = 1;
+const PLAIN_VERSION: u16 = 1;
+const POSITIONED_VERSION: u16 = 2;
 const HEADER_BYTES: usize = 20;
 const CHECKED_BYTES: usize = SECTOR - size_of::<u32>();
 const PART_BYTES: usize = CHECKED_BYTES - HEADER_BYTES;
@@ -37,26 +39,32 @@ impl Extent {
 pub enum FrameError {
     #[error("sector {0} has a wrong checksum")]
     Checksum(usize),
-    #[error("it has version {0}, this program knows {VERSION}")]
+    #[error("it has version {0}, this program knows {PLAIN_VERSION} and {POSITIONED_VERSION}")]
     Version(u16),
 }
 
-/// The sectors of one frame.
-pub fn encode(extent: Extent, data: &[u8]) -> Vec<u8> {
+fn checksum_of(checked: &[u8], version: u16, sector: usize) -> u32 {
+    let position = if version == PLAIN_VERSION { 0 } else { crc32c(&(sector as u64).to_be_bytes()) };
+    crc32c_append(position, checked)
+}
+
+/// The sectors of a frame that begins at sector `first`.
+pub fn encode(format: Format, first: usize, extent: Extent, data: &[u8]) -> Vec<u8> {
     debug_assert_eq!(data.len(), extent.length as usize);
+    let version = if format == Format::Plain { PLAIN_VERSION } else { POSITIONED_VERSION };
     let mut sectors = vec![0; extent.sectors() * SECTOR];
     let mut parts = data.chunks(PART_BYTES);
 
-    for (number, sector) in (0..).zip(sectors.chunks_mut(SECTOR)) {
-        let (checked, checksum) = sector.split_at_mut(CHECKED_BYTES);
+    for (number, sector) in (0_u16..).zip(sectors.chunks_mut(SECTOR)) {
+        let (checked, mut checksum) = sector.split_at_mut(CHECKED_BYTES);
         let mut rest = &mut *checked;
         rest.put_u64(extent.file);
         rest.put_u32(extent.offset);
         rest.put_u32(extent.length);
         rest.put_u16(number);
-        rest.put_u16(VERSION);
+        rest.put_u16(version);
         rest.put_slice(parts.next().unwrap_or_default());
-        checksum.copy_from_slice(&crc32c(checked).to_be_bytes());
+        checksum.put_u32(checksum_of(checked, version, first + usize::from(number)));
     }
     sectors
 }
@@ -68,14 +76,15 @@ pub fn decode(sectors: &[[u8; SECTOR]]) -> Result<Vec<(Extent, Vec<u8>)>, FrameE
     let mut data = Vec::new();
 
     for (index, sector) in sectors.iter().enumerate() {
-        let (mut rest, checksum) = sector.split_at(CHECKED_BYTES);
-        if crc32c(rest).to_be_bytes() != checksum {
-            return Err(FrameError::Checksum(index));
-        }
+        let (checked, mut checksum) = sector.split_at(CHECKED_BYTES);
+        let mut rest = checked;
         let extent = Extent { file: rest.get_u64(), offset: rest.get_u32(), length: rest.get_u32() };
         let part = usize::from(rest.get_u16());
         let version = rest.get_u16();
-        if version != VERSION {
+        if checksum.get_u32() != checksum_of(checked, version, index) {
+            return Err(FrameError::Checksum(index));
+        }
+        if ![PLAIN_VERSION, POSITIONED_VERSION].contains(&version) {
             return Err(FrameError::Version(version));
         }
 
@@ -107,9 +116,10 @@ mod tests {
             offset: u32,
             data in prop::collection::vec(any::<u8>(), 1..2000),
             at: prop::sample::Index,
+            format in prop::sample::select(vec![Format::Plain, Format::Positioned]),
         ) {
             let extent = Extent { file, offset, length: data.len().try_into().unwrap() };
-            let mut sectors = encode(extent, &data).as_chunks().0.to_vec();
+            let mut sectors = encode(format, 0, extent, &data).as_chunks().0.to_vec();
             prop_assert_eq!(decode(&sectors), Ok(vec![(extent, data.clone())]));
 
             let bit = at.index(sectors.len() * SECTOR * 8);
@@ -117,9 +127,15 @@ mod tests {
             sectors.as_flattened_mut()[bit / 8] ^= 1 << (bit % 8);
             prop_assert_eq!(decode(&sectors), Err(FrameError::Checksum(index)));
 
-            let older = encode(Extent { length: 4000, ..extent }, &[7; 4000]);
+            let older = encode(format, 0, Extent { length: 4000, ..extent }, &[7; 4000]);
             sectors[index] = older.as_chunks().0[index];
             prop_assert_eq!(decode(&sectors), Ok(vec![]));
         }
+    }
+
+    #[test]
+    fn from_level_8_a_sector_is_valid_only_at_its_place() {
+        let frame = encode(Format::Positioned, 0, Extent { length: 1, ..Extent::default() }, &[7]);
+        assert_eq!(decode(frame.repeat(2).as_chunks().0), Err(FrameError::Checksum(1)));
     }
 }

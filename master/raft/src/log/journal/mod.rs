@@ -11,67 +11,65 @@
 //! A log file is truncated only when the log is opened, and the journal is removed before that. So every
 //! complete frame, however old, has the bytes that belong at its place, and recovery writes all of them back.
 //! That leaves at most the last write torn, as it would be without a journal.
-//!
-//! `raft-log` opens its files with `O_APPEND`, so it cannot overwrite zeroes ahead of its end, as chunk files
-//! do.
 
 mod frame;
 #[cfg(test)]
 mod tests;
 
-use super::torn_tail::SECTOR;
-use crate::startup::REMEDY;
+use super::file::{self, LogFile, damaged};
+use super::framing::{Format, Place, SECTOR};
 use crate::storage::disk_reserve::{DiskReserve, is_full};
-use crate::storage::files::{drop_from_page_cache, invalid, replace_file, sync_dir};
-pub(super) use frame::Extent;
-use std::fs::{self, File};
+use crate::storage::files::settle;
+use dfs_env::defect::{self, Defect};
+use dfs_env::disk::{OpenMode, if_exists};
+use dfs_env::{Disk, DiskFile};
+use frame::Extent;
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 const FILE: &str = "JOURNAL";
 const SECTORS: usize = 512;
 /// A longer write is not worth a second copy.
-pub(super) const WRITE_BYTES_MAX: u32 = 16 << 10;
+const WRITE_BYTES_MAX: u32 = 16 << 10;
 
 enum State {
     /// It is created once the disk has space for it.
     Absent,
     Open {
-        file: File,
+        file: Arc<dyn DiskFile>,
         next_sector: usize,
     },
     /// It could not be created or overwritten. The log file is synced instead.
     Unavailable,
-    /// A write or a sync failed. The kernel reports that only once, so no later sync proves anything.
-    Failed,
 }
 
-/// Used by the thread that writes the log, between two writes.
 pub(super) struct Journal {
-    dir: PathBuf,
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
     disk_reserve: Arc<DiskReserve>,
     state: State,
 }
 
+/// None: the write is not for the journal.
+fn extent_of(start: Place, bytes: &[u8]) -> Option<Extent> {
+    let length = bytes.len().try_into().ok().filter(|length| *length <= WRITE_BYTES_MAX)?;
+    Some(Extent { file: start.file, offset: start.offset.try_into().ok()?, length })
+}
+
 impl Journal {
-    pub fn new(dir: &Path, disk_reserve: Arc<DiskReserve>) -> Self {
-        Self { dir: dir.to_owned(), disk_reserve, state: State::Absent }
+    pub fn new(disk: Arc<dyn Disk>, dir: &Path, disk_reserve: Arc<DiskReserve>) -> Self {
+        Self { disk, path: dir.join(FILE), disk_reserve, state: State::Absent }
     }
 
     /// Makes the last write to `log_file` durable. All earlier log files must have been synced.
-    pub fn sync(&mut self, log_file: &File, extent: Extent) -> io::Result<()> {
-        self.try_sync(log_file, extent).inspect_err(|_| self.state = State::Failed)
-    }
+    pub fn sync(&mut self, log_file: &LogFile, start: Place, bytes: &[u8]) -> io::Result<()> {
+        let Some(extent) = extent_of(start, bytes) else { return log_file.handle.sync_data() };
 
-    fn try_sync(&mut self, log_file: &File, extent: Extent) -> io::Result<()> {
         match &mut self.state {
             State::Open { file, next_sector } if *next_sector + extent.sectors() <= SECTORS => {
-                let mut data = vec![0; extent.length as usize];
-                log_file.read_exact_at(&mut data, extent.offset.into())?;
-                let written =
-                    file.write_all_at(&frame::encode(extent, &data), (*next_sector * SECTOR) as u64);
+                let frame = frame::encode(log_file.format, *next_sector, extent, bytes);
+                let written = file.write_all_at(&frame, (*next_sector * SECTOR) as u64);
                 *next_sector += extent.sectors();
                 return match written.and_then(|()| file.sync_data()) {
                     // A copy-on-write file system needs space to overwrite. The log file has its own.
@@ -79,83 +77,78 @@ impl Journal {
                     synced => synced,
                 };
             }
-            State::Open { next_sector, .. } => *next_sector = 0,
+            State::Open { next_sector, .. } => {
+                *next_sector = 0;
+                if defect::has(Defect::JournalOverwritten) {
+                    return self.sync(log_file, start, bytes);
+                }
+            }
             State::Absent if self.disk_reserve.has((SECTORS * SECTOR) as u64) => {
-                self.state = self.create().unwrap_or_else(|error| {
+                self.state = self.create(log_file.format).unwrap_or_else(|error| {
                     tracing::warn!(%error, "cannot create the sync journal: commits are slower until a restart");
                     State::Unavailable
                 });
             }
             State::Absent | State::Unavailable => {}
-            State::Failed => return Err(io::Error::other("an earlier sync of the Raft log has failed")),
         }
-        log_file.sync_data()
+        log_file.handle.sync_data()
     }
 
-    fn give_up(&mut self, log_file: &File) -> io::Result<()> {
+    fn give_up(&mut self, log_file: &LogFile) -> io::Result<()> {
         tracing::warn!("no space for the sync journal: commits are slower until a restart");
-        log_file.sync_data()?;
-        if let Err(error) = self.close() {
+        log_file.handle.sync_data()?;
+        if let Err(error) = self.remove() {
             tracing::debug!(%error, "the next start removes the sync journal");
         }
         self.state = State::Unavailable;
         Ok(())
     }
 
-    fn create(&self) -> io::Result<State> {
-        let path = self.dir.join(FILE);
-        replace_file(&path, &frame::encode(Extent::default(), &[]).repeat(SECTORS))?;
-        Ok(State::Open { file: File::options().write(true).open(path)?, next_sector: 0 })
+    fn create(&self, format: Format) -> io::Result<State> {
+        let unused = (0..SECTORS).flat_map(|sector| frame::encode(format, sector, Extent::default(), &[]));
+        self.disk.replace(&self.path, &unused.collect::<Vec<u8>>())?;
+        Ok(State::Open { file: self.disk.open(&self.path, OpenMode::Write)?, next_sector: 0 })
     }
 
     /// Removes the journal after the last sync of the log files.
-    pub fn close(&self) -> io::Result<()> {
-        if matches!(self.state, State::Open { .. }) { fs::remove_file(self.dir.join(FILE)) } else { Ok(()) }
+    pub fn remove(&self) -> io::Result<()> {
+        if_exists(self.disk.remove(&self.path)).map(drop)
     }
 }
 
-/// Writes the frames of an earlier run to the log files, and removes the journal. `path_of` names the log
-/// file with a given start. A crash at any point leaves this to be repeated.
-pub(super) fn recover(dir: &Path, path_of: impl Fn(u64) -> PathBuf) -> io::Result<()> {
+/// Writes the frames of an earlier run to the log files, which have these `starts`, and removes the journal. A
+/// crash at any point leaves this to be repeated.
+pub(super) fn recover(disk: &dyn Disk, dir: &Path, starts: &[u64]) -> io::Result<()> {
     let path = dir.join(FILE);
-    if_exists(fs::remove_file(path.with_extension("tmp")))?;
-    let Some(file) = if_exists(File::open(&path))? else { return Ok(()) };
+    let Some(journal) = if_exists(disk.open(&path, OpenMode::Read))? else { return Ok(()) };
+    settle(&*journal)?;
 
-    // As for the log files: only what is on the disk counts.
-    file.sync_data()?;
-    drop_from_page_cache(&file);
-    let bytes = fs::read(&path)?;
-
-    let damaged = |cause: &dyn std::fmt::Display| {
-        invalid(format!("the Raft log is damaged in {} ({cause}): {REMEDY}", path.display()))
-    };
+    let bytes = disk.read(&path)?;
     if bytes.len() != SECTORS * SECTOR {
-        return Err(damaged(&"it has the wrong length"));
+        return Err(damaged(&path, "it has the wrong length"));
     }
-    let frames = frame::decode(bytes.as_chunks().0).map_err(|error| damaged(&error))?;
+    let mut frames = frame::decode(bytes.as_chunks().0).map_err(|error| damaged(&path, error))?;
+    if defect::has(Defect::JournalIgnored) {
+        frames.clear();
+    }
 
     for run in frames.chunk_by(|(one, _), (other, _)| one.file == other.file) {
-        let log_path = path_of(run[0].0.file);
-        let Some(log_file) = if_exists(File::options().write(true).open(&log_path))? else {
-            let is_purged = super::disk::log_files(dir)?.last().is_some_and(|last| *last > log_path);
+        let start = run[0].0.file;
+        if !starts.contains(&start) {
+            let is_purged = starts.last().is_some_and(|last| *last > start);
             if is_purged {
                 continue;
             }
-            return Err(damaged(&"it has entries of a log file that is missing"));
-        };
+            return Err(damaged(&path, "it has entries of a log file that is missing"));
+        }
+
+        let log_file = disk.open(&file::path_of(dir, start), OpenMode::Write)?;
         for (extent, data) in run {
             log_file.write_all_at(data, extent.offset.into())?;
         }
         log_file.sync_data()?;
     }
 
-    fs::remove_file(&path)?;
-    sync_dir(dir)
-}
-
-fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        result => result.map(Some),
-    }
+    disk.remove(&path)?;
+    disk.sync_dir(dir)
 }

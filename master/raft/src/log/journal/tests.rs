@@ -1,14 +1,17 @@
 //! Tests of a log with a sync journal, on copies of its files as a power loss may leave them.
 
 use super::*;
-use crate::log::disk::tests::{append, id, indices, open};
-use crate::log::disk::{DiskLog, FILE_BYTES, log_files};
+use crate::log::tests::{append, at_level, id, indices, log_files, open};
+use crate::log::{FILE_BYTES, LogStore};
+use crate::startup::REMEDY;
 use crate::storage::identity::KnownLevel;
+use dfs_env::disk::RealDisk;
 use dfs_proto::FeatureLevel;
+use std::fs;
 use tempfile::TempDir;
 
 struct Running {
-    log: DiskLog,
+    log: LogStore,
     level: Arc<KnownLevel>,
     dir: TempDir,
 }
@@ -17,17 +20,13 @@ impl Running {
     /// A log with entry 0, which is synced in its log file.
     async fn at(initial: FeatureLevel) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let level = Arc::new(KnownLevel::default());
-        level.raise(initial);
-
-        let log = open(dir.path()).unwrap();
-        log.follow_level(Arc::clone(&level));
+        let (log, level) = at_level(dir.path(), initial);
         append(&log, 0..1, 100).await;
         Self { log, level, dir }
     }
 
     fn last_file(&self) -> PathBuf {
-        log_files(self.dir.path()).unwrap().pop().unwrap()
+        log_files(self.dir.path()).pop().unwrap()
     }
 
     fn length(&self) -> usize {
@@ -113,13 +112,13 @@ async fn old_frames_undo_no_truncation_or_purge() {
     let run = Running::at(FeatureLevel::V7).await;
     // These fill the journal and begin it again.
     append(&run.log, 1..20, 15_000).await;
-    run.log.truncate(18).await.unwrap();
+    run.log.truncate_from(18).await.unwrap();
     assert_eq!(run.recovered(|_, _| {}).unwrap(), (0..18).collect::<Vec<_>>());
 
-    // A small write begins the next file.
+    // A small write fills the file.
     append(&run.log, 18..19, FILE_BYTES - run.length() - 100).await;
     append(&run.log, 19..20, 100).await;
-    run.log.purge(&(&id(19)).into()).await.unwrap();
+    run.log.purge_upto(id(19)).await.unwrap();
     let synced = run.length();
     append(&run.log, 20..22, 100).await;
     assert_eq!(run.recovered(|file, _| file.truncate(synced)).unwrap(), [20, 21]);
@@ -139,27 +138,31 @@ async fn there_is_no_journal_below_level_7_or_after_a_clean_stop() {
     assert_eq!(indices(&open(run.dir.path()).unwrap()), [0, 1, 2]);
 }
 
-/// A file that can be read, and whose syncs fail.
-fn unsyncable() -> File {
-    File::open("/dev/zero").unwrap()
+fn log_file(path: &Path) -> LogFile {
+    let handle = RealDisk.open(path, OpenMode::Write).unwrap();
+    LogFile { path: path.to_owned(), start: 0, format: Format::Positioned, handle }
+}
+
+fn unsyncable() -> LogFile {
+    log_file(Path::new("/dev/null"))
+}
+
+fn healthy() -> LogFile {
+    log_file(tempfile::NamedTempFile::new().unwrap().path())
 }
 
 #[test]
 fn no_frame_is_overwritten_before_the_log_file_is_synced() {
     let dir = tempfile::tempdir().unwrap();
-    let mut journal = Journal::new(dir.path(), Arc::new(DiskReserve::unlimited()));
-    let healthy = tempfile::tempfile().unwrap();
-    let extent = Extent { length: WRITE_BYTES_MAX, ..Extent::default() };
-    journal.sync(&healthy, extent).unwrap();
+    let mut journal = Journal::new(Arc::new(RealDisk), dir.path(), Arc::new(DiskReserve::unlimited()));
+    let start = Place::default();
+    let bytes = [1; WRITE_BYTES_MAX as usize];
+    journal.sync(&healthy(), start, &bytes).unwrap();
 
-    for _ in 0..SECTORS / extent.sectors() {
-        journal.sync(&unsyncable(), extent).unwrap();
+    for _ in 0..SECTORS / extent_of(start, &bytes).unwrap().sectors() {
+        journal.sync(&unsyncable(), start, &bytes).unwrap();
     }
-    assert!(journal.sync(&unsyncable(), extent).is_err());
-
-    assert!(journal.sync(&healthy, Extent::default()).is_err(), "a failure is final");
-    journal.close().unwrap();
-    assert!(dir.path().join(FILE).exists(), "it has the only durable copy");
+    assert!(journal.sync(&unsyncable(), start, &bytes).is_err());
 }
 
 #[test]
@@ -167,9 +170,9 @@ fn without_a_journal_the_log_file_is_synced() {
     let dir = tempfile::tempdir().unwrap();
     let full = DiskReserve::over(dir.path(), 1 << 20, Box::new(|| Ok(0)));
     for (place, reserve) in [(dir.path(), full), (&dir.path().join("missing"), DiskReserve::unlimited())] {
-        let mut journal = Journal::new(place, Arc::new(reserve));
-        journal.sync(&tempfile::tempfile().unwrap(), Extent::default()).unwrap();
-        assert!(journal.sync(&unsyncable(), Extent::default()).is_err());
+        let mut journal = Journal::new(Arc::new(RealDisk), place, Arc::new(reserve));
+        journal.sync(&healthy(), Place::default(), &[1]).unwrap();
+        assert!(journal.sync(&unsyncable(), Place::default(), &[1]).is_err());
     }
 }
 

@@ -9,13 +9,15 @@ mod long_rows;
 pub(crate) mod memtable;
 pub mod opening;
 mod redo_journal;
+#[cfg(any(test, feature = "sim"))]
+pub(crate) mod sim;
+#[cfg(any(test, feature = "sim"))]
+mod sim_rows;
 pub(crate) mod sled_kv;
 pub(crate) mod sled_trust;
 
 use super::checkpoint::{CheckpointData, RowIter};
 use super::raft_meta::{self, AppliedRow, LogId, StoredMembership};
-#[cfg(any(test, feature = "sim"))]
-use super::sim::SimStorage;
 use crate::state::kv::{Each, EachKey, Skip};
 use crate::state::{Kv, WriteSet, keys};
 use crate::storage::cold_reads::Watched;
@@ -24,6 +26,8 @@ use fjall::FjallKv;
 use memtable::Memtable;
 use prost::Message;
 use serde::Deserialize;
+#[cfg(any(test, feature = "sim"))]
+use sim::SimStore;
 use std::io;
 #[cfg(any(test, feature = "sim"))]
 use std::ops::ControlFlow;
@@ -55,7 +59,7 @@ pub enum StateStore {
     Disk(Memtable),
     Fjall(FjallKv),
     #[cfg(any(test, feature = "sim"))]
-    Sim(Arc<SimStorage>),
+    Sim(Arc<SimStore>),
 }
 
 /// The key under which the store records the last applied entry.
@@ -87,6 +91,11 @@ impl StateStore {
     /// A simulated store stands for the engine whose durability it has.
     pub fn engine(&self) -> StateEngine {
         if self.is_durable() { StateEngine::Fjall } else { StateEngine::Sled }
+    }
+
+    /// False: it is simulated, and so may be the disk.
+    pub(crate) fn is_real(&self) -> bool {
+        matches!(self, Self::Disk(_) | Self::Fjall(_))
     }
 
     /// Whether what [`Kv::flush`] has written survives a power loss.
@@ -215,7 +224,12 @@ impl Kv for StateStore {
         self.inner().absorb(writes)
     }
     fn flush(&self) -> io::Result<()> {
-        self.inner().flush()
+        match self {
+            Self::Disk(store) => store.flush(),
+            Self::Fjall(store) => store.flush(),
+            #[cfg(any(test, feature = "sim"))]
+            Self::Sim(store) => store.flush(),
+        }
     }
     fn freeze(&self, look: &mut dyn FnMut(&dyn Kv)) {
         Watched(self.inner()).freeze(look);

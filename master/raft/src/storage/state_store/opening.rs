@@ -17,8 +17,9 @@ use super::{StateEngine, StateStore, applied_in};
 use crate::state::{Kv, feature_level, keys};
 use crate::storage::checkpoint::{self, CheckpointData, CheckpointWriter, Checkpoints, PROGRESS_INTERVAL};
 use crate::storage::disk_reserve::{DiskReserve, SpaceLevel, is_full};
-use crate::storage::files::sync_dir;
 use crate::storage::raft_meta::{AppliedRow, SnapshotMeta};
+use dfs_env::Disk;
+use dfs_env::disk::RealDisk;
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
@@ -74,7 +75,7 @@ pub fn finish_change(
     checkpoints: &Checkpoints,
     cluster: &str,
 ) -> io::Result<StateStore> {
-    if store.engine() == StateEngine::Sled || options.engine != Some(StateEngine::Sled) {
+    if !matches!(store, StateStore::Fjall(_)) || options.engine != Some(StateEngine::Sled) {
         return Ok(store);
     }
 
@@ -142,7 +143,7 @@ fn delete_sled(dir: &Path) -> io::Result<()> {
     // First, so that it never names a partly deleted store.
     if dir.join(SLED_STATE_FILE).try_exists()? {
         fs::remove_file(dir.join(SLED_STATE_FILE))?;
-        sync_dir(dir)?;
+        RealDisk.sync_dir(dir)?;
     }
 
     for entry in fs::read_dir(dir)? {

@@ -13,9 +13,12 @@
 //! Numbers are little endian.
 
 use crate::state::WriteSet;
+use crate::storage::files::{create_anew, invalid};
+use dfs_env::Disk;
+use dfs_env::disk::if_exists;
 use dfs_proto::checksum::crc32c;
+use std::io;
 use std::path::Path;
-use std::{fs, io};
 
 const FILE: &str = "PARTS";
 const UNFINISHED: &str = "PARTS.tmp";
@@ -26,34 +29,30 @@ const REMOVED: u32 = u32::MAX;
 ///
 /// # Errors
 /// Most often when the disk is full. No file is left then.
-pub fn put(dir: &Path, writes: &WriteSet) -> io::Result<()> {
+pub fn put(disk: &dyn Disk, dir: &Path, writes: &WriteSet) -> io::Result<()> {
     let path = dir.join(UNFINISHED);
-    let written = fs::write(&path, encode(writes)?).and_then(|()| fs::rename(&path, dir.join(FILE)));
-    written.inspect_err(|_| drop(fs::remove_file(&path)))
+    let write = || {
+        create_anew(disk, &path)?.write_all_at(&encode(writes)?, 0)?;
+        disk.rename(&path, &dir.join(FILE))
+    };
+    write().inspect_err(|_| drop(disk.remove(&path)))
 }
 
 /// Reads the journal: the rows that the store may lack. Empty if there is no journal.
 ///
 /// # Errors
 /// When the file cannot be read or is damaged: what the store lacks is not known.
-pub fn find(dir: &Path) -> io::Result<WriteSet> {
-    match fs::read(dir.join(FILE)) {
-        Ok(bytes) => decode(&bytes)
-            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "its redo journal is damaged")),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(WriteSet::new()),
-        Err(error) => Err(error),
-    }
+pub fn find(disk: &dyn Disk, dir: &Path) -> io::Result<WriteSet> {
+    let Some(bytes) = if_exists(disk.read(&dir.join(FILE)))? else { return Ok(WriteSet::new()) };
+    decode(&bytes).ok_or_else(|| invalid("its redo journal is damaged"))
 }
 
 /// Removes the journal, once the store has all its rows.
 ///
 /// # Errors
 /// When the file cannot be removed.
-pub fn remove(dir: &Path) -> io::Result<()> {
-    match fs::remove_file(dir.join(FILE)) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
+pub fn remove(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    if_exists(disk.remove(&dir.join(FILE))).map(drop)
 }
 
 fn encode(writes: &WriteSet) -> io::Result<Vec<u8>> {
@@ -113,7 +112,9 @@ fn take(left: &mut &[u8], length: u32) -> Option<Vec<u8>> {
 mod tests {
     use super::*;
     use crate::state::write_set;
+    use dfs_env::disk::RealDisk;
     use proptest::prelude::*;
+    use std::fs;
 
     fn bytes() -> impl Strategy<Value = Vec<u8>> {
         prop::collection::vec(any::<u8>(), 0..20)
@@ -128,17 +129,17 @@ mod tests {
             flip in any::<prop::sample::Index>(),
         ) {
             let dir = tempfile::tempdir().unwrap();
-            put(dir.path(), &writes).unwrap();
-            prop_assert_eq!(&find(dir.path()).unwrap(), &writes);
+            put(&RealDisk, dir.path(), &writes).unwrap();
+            prop_assert_eq!(&find(&RealDisk, dir.path()).unwrap(), &writes);
             let whole = encode(&writes).unwrap();
             let mut damaged = whole.clone();
             damaged[flip.index(whole.len())] ^= 1;
             fs::write(dir.path().join(FILE), &damaged).unwrap();
-            prop_assert_eq!(find(dir.path()).unwrap_err().kind(), io::ErrorKind::InvalidData);
+            prop_assert_eq!(find(&RealDisk, dir.path()).unwrap_err().kind(), io::ErrorKind::InvalidData);
             prop_assert_eq!(decode(&whole[..cut.index(whole.len())]), None);
-            remove(dir.path()).unwrap();
-            prop_assert_eq!(find(dir.path()).unwrap(), WriteSet::new());
-            remove(dir.path()).unwrap();
+            remove(&RealDisk, dir.path()).unwrap();
+            prop_assert_eq!(find(&RealDisk, dir.path()).unwrap(), WriteSet::new());
+            remove(&RealDisk, dir.path()).unwrap();
         }
     }
 }

@@ -9,14 +9,16 @@ use super::redo_journal;
 use super::sled_trust::{self, RebuildReason};
 use crate::state::kv::{Each, EachKey, Key, Skip, Write};
 use crate::state::{Kv, WriteSet};
-use crate::storage::disk_reserve::{DiskReserve, SpaceLevel, create_with_first_block};
-use crate::storage::files::sync_dir;
+use crate::storage::disk_reserve::{DiskReserve, SpaceLevel};
+use dfs_env::disk::{OpenMode, RealDisk};
+use dfs_env::{Disk, DiskFile};
 use parking_lot::RwLock;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
@@ -40,7 +42,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 struct Opened {
     db: sled::Db,
     /// sled's main file.
-    file: fs::File,
+    file: Arc<dyn DiskFile>,
     ends: Ends,
     long_rows: LongRows,
     generation: u64,
@@ -164,7 +166,7 @@ impl SledKv {
     /// # Errors
     /// When the directory cannot be worked with at all.
     pub fn open(dir: &Path, cache_bytes: u64) -> io::Result<(Self, Result<(), RebuildReason>)> {
-        let usable = sled_trust::read(dir)?;
+        let usable = sled_trust::read(&RealDisk, dir)?;
         let store =
             Self { dir: dir.to_owned(), cache_bytes, opened: RwLock::new(None), reads: Watch::default() };
         if let Ok(generation) = usable {
@@ -223,20 +225,20 @@ impl SledKv {
 
         let ends = catch_panic(|| Ends::of(&db))?;
         let long_rows = catch_panic(|| LongRows::of(&db).map_err(sled_error))?;
-        let file = fs::OpenOptions::new().write(true).open(path)?;
+        let file = RealDisk.open(&path, OpenMode::Write)?;
         Ok(Opened { db, file, ends, long_rows, generation })
     }
 
     /// Replays the redo journal, to complete a batch that a kill interrupted.
     fn finish(&self, opened: &Opened) -> io::Result<()> {
         let dir = self.path(opened.generation);
-        let writes = redo_journal::find(&dir)?;
+        let writes = redo_journal::find(&RealDisk, &dir)?;
         if !writes.is_empty() {
             catch_panic(|| take_in_parts(opened, &writes, &mut |_| {}))?;
         } else if catch_panic(|| opened.db.contains_key(INCOMPLETE).map_err(sled_error))? {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "its last batch is incomplete"));
         }
-        redo_journal::remove(&dir)
+        redo_journal::remove(&RealDisk, &dir)
     }
 
     fn remove_all_but(&self, generation: u64) -> io::Result<()> {
@@ -251,7 +253,7 @@ impl SledKv {
     }
 
     fn mark_in_use(&self, generation: u64) -> io::Result<()> {
-        sled_trust::mark_in_use(&self.dir, generation)
+        sled_trust::mark_in_use(&RealDisk, &self.dir, generation)
     }
 
     fn with<T>(&self, act: impl FnOnce(&sled::Db) -> io::Result<T>) -> io::Result<T> {
@@ -365,7 +367,7 @@ impl SledKv {
         self.with_opened(|opened| {
             let growth = OWN_BYTES + rows * OF_A_ROW + bytes * OF_A_BYTE;
             // Leave some free space for the log.
-            disk_reserve.hold_ahead(&opened.file, growth, SpaceLevel::Short)
+            disk_reserve.hold_ahead(&*opened.file, growth, SpaceLevel::Short)
         })
     }
 
@@ -389,7 +391,7 @@ impl SledKv {
             // Flush first: a kill must not lose earlier batches and keep the journal.
             opened.db.flush().map_err(sled_error)?;
 
-            if let Err(error) = redo_journal::put(&dir, writes) {
+            if let Err(error) = redo_journal::put(&RealDisk, &dir, writes) {
                 tracing::debug!(%error, "cannot write the redo journal; applying the batch in one step");
                 // Usually the disk is full by now, and in the flush sled may have truncated its file and
                 // released the blocks preallocated for the batch. The callback reserves space again.
@@ -398,7 +400,7 @@ impl SledKv {
             }
 
             take_in_parts(opened, writes, taken)?;
-            redo_journal::remove(&dir)
+            redo_journal::remove(&RealDisk, &dir)
         });
 
         // A failed batch may be partly applied.
@@ -418,7 +420,16 @@ impl SledKv {
         catch_panic(move || db.flush().map_err(sled_error)).inspect_err(|_| self.note_failure())?;
         sync_tree(&self.path(generation))?;
 
-        sled_trust::mark_clean(&self.dir, generation)
+        sled_trust::mark_clean(&RealDisk, &self.dir, generation)
+    }
+}
+
+/// Creates a file with one block of zeroes, unless it exists. btrfs would keep a shorter file in its metadata
+/// instead, where no later preallocation reaches, and need a new block when the file grows.
+fn create_with_first_block(path: &Path) -> io::Result<()> {
+    match fs::File::create_new(path) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        file => file?.set_len(4096),
     }
 }
 
@@ -431,7 +442,7 @@ fn sync_tree(dir: &Path) -> io::Result<()> {
             fs::File::open(&path)?.sync_all()?;
         }
     }
-    sync_dir(dir)
+    RealDisk.sync_dir(dir)
 }
 
 /// Writes rows atomically: a kill leaves all or none of them. sled excludes all readers meanwhile, also while
@@ -748,7 +759,7 @@ mod tests {
         store.replace(&mut (0..2_000_u32).map(|key| Ok((key.to_be_bytes().to_vec(), vec![1])))).unwrap();
         let changed = |key: u32| (!key.is_multiple_of(3)).then(|| vec![2]);
         let writes = write_set((0..2_000_u32).map(|key| (key.to_be_bytes().to_vec(), changed(key))));
-        redo_journal::put(&dir.join("state-2"), &writes).unwrap();
+        redo_journal::put(&RealDisk, &dir.join("state-2"), &writes).unwrap();
         store.with_opened(|opened| take(opened, writes.iter().take(PART_ROWS))).unwrap();
         store.flush().unwrap();
         writes
@@ -761,7 +772,7 @@ mod tests {
 
         for (value, is_nearly_full) in [(1, false), (2, true)] {
             let mut journaled = WriteSet::new();
-            let mut read_journal = |_| journaled = redo_journal::find(&store.path(1)).unwrap();
+            let mut read_journal = |_| journaled = redo_journal::find(&RealDisk, &store.path(1)).unwrap();
             store.apply_in_parts(&put(7, value), is_nearly_full, &mut read_journal).unwrap();
 
             assert_eq!(journaled, if is_nearly_full { WriteSet::new() } else { put(7, value) });

@@ -4,12 +4,12 @@
 //! the machine has not rebooted since it was opened, or if it was closed cleanly (flushed, then every file
 //! fsynced).
 
-use crate::storage::files::replace_file;
 use dfs_env::Disk;
-use dfs_env::disk::RealDisk;
+use dfs_env::defect::{self, Defect};
+use dfs_env::disk::if_exists;
 use serde::{Deserialize, Serialize};
+use std::io;
 use std::path::Path;
-use std::{fs, io};
 
 pub(super) const FILE: &str = "STATE";
 
@@ -29,11 +29,6 @@ pub(super) struct StateFile {
 const FORMAT: u32 = 2;
 /// It has none.
 pub(super) const FORMAT_WITHOUT_PIECES: u32 = 1;
-
-fn boot_id() -> String {
-    // Without a boot id no store is trusted after an unclean stop, which is slow but correct.
-    RealDisk.machine()
-}
 
 /// Why the store must be rebuilt from a checkpoint and the log.
 #[derive(Debug, thiserror::Error)]
@@ -61,15 +56,16 @@ pub enum RebuildReason {
 }
 
 /// The generation that the contents of `STATE` name, if its files can be trusted.
-fn trusted_generation(contents: &[u8]) -> Result<u64, RebuildReason> {
+fn trusted_generation(contents: &[u8], boot: &str) -> Result<u64, RebuildReason> {
     let state: StateFile = toml::from_str(str::from_utf8(contents)?)?;
-    let is_same_boot = || !state.boot.is_empty() && state.boot == boot_id();
+    // Without a boot id no store is trusted after an unclean stop, which is slow but correct.
+    let is_same_boot = !boot.is_empty() && state.boot == boot;
 
     if ![FORMAT, FORMAT_WITHOUT_PIECES].contains(&state.format) {
         Err(RebuildReason::Format(state.format))
     } else if state.generation == 0 {
         Err(RebuildReason::Failed)
-    } else if !state.clean && !is_same_boot() {
+    } else if !state.clean && !is_same_boot && !defect::has(Defect::RebootUnnoticed) {
         Err(RebuildReason::UncleanReboot)
     } else {
         Ok(state.generation)
@@ -77,24 +73,21 @@ fn trusted_generation(contents: &[u8]) -> Result<u64, RebuildReason> {
 }
 
 /// The generation that a start may use, or why there is none.
-pub(super) fn read(dir: &Path) -> io::Result<Result<u64, RebuildReason>> {
-    match fs::read(dir.join(FILE)) {
-        Ok(bytes) => Ok(trusted_generation(&bytes)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Err(RebuildReason::New)),
-        Err(error) => Err(error),
-    }
+pub(super) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Result<u64, RebuildReason>> {
+    let contents = if_exists(disk.read(&dir.join(FILE)))?;
+    Ok(contents.map_or(Err(RebuildReason::New), |contents| trusted_generation(&contents, &disk.machine())))
 }
 
-pub(super) fn mark_in_use(dir: &Path, generation: u64) -> io::Result<()> {
-    write(dir, generation, false)
+pub(super) fn mark_in_use(disk: &dyn Disk, dir: &Path, generation: u64) -> io::Result<()> {
+    write(disk, dir, generation, false)
 }
 
-pub(super) fn mark_clean(dir: &Path, generation: u64) -> io::Result<()> {
-    write(dir, generation, true)
+pub(super) fn mark_clean(disk: &dyn Disk, dir: &Path, generation: u64) -> io::Result<()> {
+    write(disk, dir, generation, true)
 }
 
-fn write(dir: &Path, generation: u64, clean: bool) -> io::Result<()> {
-    let state = StateFile { format: FORMAT, generation, boot: boot_id(), clean };
+fn write(disk: &dyn Disk, dir: &Path, generation: u64, clean: bool) -> io::Result<()> {
+    let state = StateFile { format: FORMAT, generation, boot: disk.machine(), clean };
     let text = toml::to_string(&state).map_err(io::Error::other)?;
-    replace_file(&dir.join(FILE), text.as_bytes())
+    disk.replace(&dir.join(FILE), text.as_bytes())
 }

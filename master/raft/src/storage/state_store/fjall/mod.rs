@@ -28,7 +28,8 @@ use super::cache_stats::{CacheHits, Watch};
 use crate::state::kv::{Each, Skip};
 use crate::state::{Kv, WriteSet};
 use crate::storage::disk_reserve::DiskReserve;
-use crate::storage::files::sync_dir;
+use dfs_env::Disk;
+use dfs_env::disk::RealDisk;
 use generation::{Generation, Limits, Shared, closed};
 use parking_lot::{Mutex, RwLock};
 use std::path::{Path, PathBuf};
@@ -125,7 +126,7 @@ impl FjallKv {
             "the state store is moved to {OLD}: delete that if another master has the state, and otherwise \
              restore a backup"
         );
-        sync_dir(&self.dir)
+        RealDisk.sync_dir(&self.dir)
     }
 
     fn path(&self, number: u64) -> PathBuf {
@@ -133,7 +134,7 @@ impl FjallKv {
     }
 
     fn switch_to(&self, path: PathBuf, threads: &mut Vec<JoinHandle<()>>) -> io::Result<()> {
-        sync_dir(&self.dir)?;
+        RealDisk.sync_dir(&self.dir)?;
         let generation = Arc::new(tree::catch_panic(|| Generation::open(path, Arc::clone(&self.shared)))?);
         let old = self.current.write().replace(Arc::clone(&generation));
         if let Some(old) = old {

@@ -8,7 +8,9 @@
 //! ```
 
 use crate::storage::disk_reserve::{DiskReserve, SpaceLevel, is_full};
-use crate::storage::files::{drop_from_page_cache, invalid, sync_dir};
+use crate::storage::files::{evict, invalid};
+use dfs_env::Disk;
+use dfs_env::disk::{OpenMode, RealDisk};
 use lsm_tree::checksum::ChecksummedWriter;
 use lsm_tree::compaction::{Factory, Leveled};
 use lsm_tree::config::{CompressionPolicy, PartitioningPolicy};
@@ -97,7 +99,7 @@ pub fn open(
 ) -> io::Result<(AnyTree, SequenceNumberCounter)> {
     verify_manifest(dir)?;
     // A killed process may have renamed `current` without a sync, and opening deletes the older files.
-    sync_dir(dir)?;
+    RealDisk.sync_dir(dir)?;
 
     let sequence = SequenceNumberCounter::default();
     let config = config(dir, sequence.clone()).use_cache(cache).with_compaction_filter_factory(Some(filter));
@@ -131,7 +133,7 @@ pub fn verify_manifest(dir: &Path) -> io::Result<u64> {
 
 /// Reads a table from the medium.
 pub fn verify_table(table: &Table) -> io::Result<()> {
-    drop_from_page_cache(&fs::File::open(&*table.path).map_err(io_error)?);
+    evict(&*RealDisk.open(&table.path, OpenMode::Read).map_err(io_error)?);
     verify(&table.path, table.checksum().into_u128())
 }
 
@@ -146,7 +148,7 @@ fn verify(path: &Path, checksum: u128) -> io::Result<()> {
 
 /// Makes the next start verify every table.
 pub fn mark_suspect(dir: &Path) {
-    if let Err(error) = fs::File::create(dir.join(SUSPECT)).and_then(|_| sync_dir(dir)) {
+    if let Err(error) = fs::File::create(dir.join(SUSPECT)).and_then(|_| RealDisk.sync_dir(dir)) {
         tracing::error!(%error, "cannot record that the state store has failed");
     }
 }

@@ -1,5 +1,5 @@
-//! The simulated state store. It tracks flushed and applied rows separately, and takes a digest of the whole
-//! state after every entry, so that replicas can be compared at each index (I7).
+//! The rows of the simulated state store. It tracks flushed and applied rows separately, and takes a digest of
+//! the whole state after every entry, so that replicas can be compared at each index (I7).
 
 use crate::state::kv::{Each, Skip};
 use crate::state::{Kv, MemKv, WriteSet, keys, write_set};
@@ -29,9 +29,10 @@ struct Seen {
 /// What a crash leaves of the state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Left {
-    All,
     /// What was flushed last.
     Flushed,
+    /// Every second row of that.
+    Scraps,
     Nothing,
 }
 
@@ -76,13 +77,39 @@ impl SimKv {
     /// When the rows cannot be read.
     pub fn crash(&self, left: Left) -> io::Result<()> {
         let kept = match left {
-            Left::All => return Ok(()),
             Left::Flushed => self.seen().flushed.clone(),
+            Left::Scraps => self.seen().flushed.clone().into_iter().step_by(2).collect(),
             Left::Nothing => BTreeMap::new(),
         };
+        self.seen().flushed.clone_from(&kept);
+
         let mut writes = write_set(self.all()?.into_keys().map(|key| (key, None)));
         writes.extend(write_set(kept.into_iter().map(|(key, value)| (key, Some(value)))));
         self.change(&writes)
+    }
+
+    /// What a flush would write.
+    pub fn unflushed(&self) -> io::Result<WriteSet> {
+        let rows = self.all()?;
+        let seen = self.seen();
+        let removed =
+            seen.flushed.keys().filter(|key| !rows.contains_key(*key)).map(|key| (key.clone(), None));
+
+        let mut writes = write_set(removed);
+        let changed = rows.into_iter().filter(|(key, value)| seen.flushed.get(key) != Some(value));
+        writes.extend(write_set(changed.map(|(key, value)| (key, Some(value)))));
+        Ok(writes)
+    }
+
+    /// Flushes only these rows.
+    pub fn add_flushed(&self, writes: &WriteSet) {
+        let flushed = &mut self.seen().flushed;
+        for (key, value) in writes {
+            match value {
+                Some(value) => flushed.insert(key.to_vec(), value.clone()),
+                None => flushed.remove(key.as_slice()),
+            };
+        }
     }
 
     /// From now on a flush finds the disk full.
@@ -168,8 +195,7 @@ mod tests {
         put(&kv, b"\x02a", Some(b"1"));
         kv.flush().unwrap();
         put(&kv, b"\x02b", Some(b"2"));
-        kv.crash(Left::All).unwrap();
-        assert!(kv.get(b"\x02b").unwrap().is_some());
+        assert_eq!(kv.unflushed().unwrap(), write_set([(b"\x02b".to_vec(), Some(b"2".to_vec()))]));
         kv.crash(Left::Flushed).unwrap();
         assert_eq!((kv.get(b"\x02a").unwrap(), kv.get(b"\x02b").unwrap()), (Some(b"1".to_vec()), None));
         kv.crash(Left::Nothing).unwrap();

@@ -1,25 +1,27 @@
-//! Bit flip tests: a master either refuses a damaged file with a one-line error or rebuilds it from intact
-//! ones. It never opens data that differs from what was written.
+//! Damaged copies of a real data directory: a master either refuses one with a one-line error, or rebuilds what
+//! is damaged from intact files. It never opens data that differs from what was written.
+//!
+//! This covers sled and `lsm-tree`, which the simulator cannot run because they do their own I/O.
 
-use super::{STORE, init, key, leads, register, single_master};
-use crate::log::disk::DiskLog;
-use crate::startup::{Opened, open_disk};
+use super::{STORE, command, key, leads, register, single_master};
+use crate::log::{LogState, LogStore, StoredPayload};
+use crate::startup::{DataDirectory, Opened};
 use crate::state::{self, Kv, MemKv, keys, write_set};
 use crate::storage::checkpoint::CheckpointData;
-use crate::storage::disk_reserve::DiskReserve;
 use crate::storage::files;
-use crate::storage::log_record::StoredPayload;
-use crate::storage::raft_meta::{LogId, Vote};
+use crate::storage::raft_meta::LogId;
 use crate::storage::start_error::StartError;
-use crate::{Node, codec, log, tests};
+use crate::{Node, RaftConfig, StateEngine, codec, tests};
 use dfs_env::Env;
+use dfs_env::disk::RealDisk;
+use dfs_proto::FeatureLevel;
+use dfs_proto::v1::{self, system::Op};
 use openraft::EntryPayload;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::{fs, io};
 
 /// Files by their paths in a directory.
@@ -47,12 +49,17 @@ fn write_tree(files: &Files) -> tempfile::TempDir {
     dir
 }
 
-/// A master's data directory with a purged log, two checkpoints and a state store, closed cleanly.
-async fn data() -> Files {
+/// A master's data directory with a purged log and a state store, closed cleanly. With sled it has two
+/// checkpoints.
+async fn data(state_engine: StateEngine) -> Files {
     let dir = tempfile::tempdir().unwrap();
-    let node = Node::start(Env::real(), single_master(dir.path())).await.unwrap();
+    let node =
+        Node::start(Env::real(), RaftConfig { state_engine, ..single_master(dir.path()) }).await.unwrap();
     leads(&node).await;
-    init(&node).await;
+    let hash_key = vec![7; 16].into();
+    let level = FeatureLevel::NEWEST.get();
+    let init = v1::Init { hash_key, replicas: 1, chunk_size: 1 << 20, level, ..v1::Init::default() };
+    node.propose(command(Op::Init(init))).await.unwrap();
 
     for part in 0..3 {
         for id in 1..=40 {
@@ -86,13 +93,12 @@ fn rows(kv: &dyn Kv) -> io::Result<Rows> {
 /// The contents of a data directory's log.
 #[derive(Clone, PartialEq, Debug)]
 struct Detected {
-    vote: Option<Vote>,
-    ends: (Option<LogId>, Option<LogId>),
+    state: LogState,
     entries: Vec<(LogId, StoredPayload)>,
 }
 
-fn log_of(log: &DiskLog) -> io::Result<Detected> {
-    Ok(Detected { vote: log.vote()?, ends: log.ends()?, entries: log.read(0, u64::MAX, usize::MAX)? })
+fn log_of(log: &LogStore) -> io::Result<Detected> {
+    Ok(Detected { state: log.state()?, entries: log.read(0..u64::MAX, usize::MAX)? })
 }
 
 /// The state after every entry of the log.
@@ -118,28 +124,33 @@ fn open(dir: &Path) -> Result<(Detected, Rows), String> {
         assert!(!line.is_empty() && !line.contains('\n'), "{line:?}");
         line
     };
-    let opened = match open_disk(&Env::real(), dir, &key().cluster_id(), 1, false, STORE, 0) {
+    let opened = match DataDirectory::offline(dir, &key().cluster_id(), 1, STORE).open(&Env::real()) {
         Ok(opened) => opened,
         Err(StartError::Usage(line) | StartError::Failed(line)) => return Err(refused(line)),
     };
-    let log::LogStore::Disk(log) = &opened.log else { panic!("on disk") };
 
-    let detected = log_of(log).and_then(|detected| state_of(&opened, &detected).map(|rows| (detected, rows)));
+    let detected =
+        log_of(&opened.log).and_then(|detected| state_of(&opened, &detected).map(|rows| (detected, rows)));
     opened.log.close();
     // A failed store may also fail to close.
     let _ = opened.store.close();
     detected.map_err(|error| refused(error.to_string()))
 }
 
-fn flip(rng: &mut SmallRng, bytes: &mut [u8]) -> (usize, u8) {
-    // sled's files are mostly zeroes that are never read.
+/// Mostly one that is not zero: sled's files are mostly zeroes that are never read.
+fn used_byte(rng: &mut SmallRng, bytes: &[u8]) -> usize {
     let mut at = rng.random_range(0..bytes.len());
-    for _ in 0..rng.random_range(0..50) {
+    for _ in 0..rng.random_range(0..500) {
         if bytes[at] != 0 {
             break;
         }
         at = rng.random_range(0..bytes.len());
     }
+    at
+}
+
+fn flip(rng: &mut SmallRng, bytes: &mut [u8]) -> (usize, u8) {
+    let at = used_byte(rng, bytes);
     let bit = rng.random_range(0..8);
     bytes[at] ^= 1 << bit;
     (at, bit)
@@ -157,7 +168,7 @@ fn pick<'f>(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_thousand_flipped_bits_are_all_detected() {
-    let files = data().await;
+    let files = data(StateEngine::Sled).await;
     let whole = write_tree(&files);
     let (detected, state) = open(whole.path()).unwrap();
     assert!(detected.entries.len() > 40 && state.len() > 120, "{} {}", detected.entries.len(), state.len());
@@ -179,12 +190,11 @@ async fn a_thousand_flipped_bits_are_all_detected() {
         log.insert(path.clone(), bytes);
 
         let dir = write_tree(&log);
-        let found =
-            DiskLog::open(&dir.path().join("log"), &Arc::new(DiskReserve::unlimited())).and_then(|log| {
-                let detected = log_of(&log);
-                log.close();
-                detected
-            });
+        let found = LogStore::open_offline(&dir.path().join("log")).and_then(|log| {
+            let detected = log_of(&log);
+            log.close();
+            detected
+        });
 
         match found {
             Err(error) => {
@@ -209,7 +219,7 @@ async fn a_thousand_flipped_bits_are_all_detected() {
         changed.insert(path.clone(), bytes);
 
         let dir = write_tree(&changed);
-        let verified = CheckpointData::file(&dir.path().join(path)).unwrap().verify();
+        let verified = CheckpointData::file(&RealDisk, &dir.path().join(path)).unwrap().verify();
         assert!(verified.is_err(), "case {case}: {} {place:?}", path.display());
         *refused.entry("snapshot").or_insert(0) += 1;
 
@@ -254,4 +264,88 @@ async fn a_thousand_flipped_bits_are_all_detected() {
     println!("refused {refused:?}, right all the same {repaired:?}");
     assert_eq!(refused["snapshot"], 250);
     assert!(refused["log"] > 400, "{refused:?}");
+}
+
+/// What a faulty disk does to a file.
+#[derive(Clone, Copy, Debug)]
+enum Damage {
+    FlippedBit,
+    LostSector,
+    LostPage,
+    MisplacedSector,
+    LostEnd,
+    LostFile,
+}
+
+impl Damage {
+    const ALL: [Self; 6] = [
+        Self::FlippedBit,
+        Self::LostSector,
+        Self::LostPage,
+        Self::MisplacedSector,
+        Self::LostEnd,
+        Self::LostFile,
+    ];
+
+    /// Returns a byte that it has hit.
+    fn apply(self, rng: &mut SmallRng, files: &mut Files, path: &Path) -> usize {
+        let bytes = files.get_mut(path).unwrap();
+        let at = used_byte(rng, bytes);
+        let block = |at: usize, size: usize| at / size * size..(at / size * size + size).min(bytes.len());
+        let sector = block(at, 512);
+        let page = block(at, 4096);
+        let other_sector = block(used_byte(rng, bytes), 512);
+
+        match self {
+            Self::FlippedBit => bytes[at] ^= 1 << rng.random_range(0..8),
+            Self::LostSector => bytes[sector].fill(0),
+            Self::LostPage => bytes[page].fill(0),
+            Self::MisplacedSector => {
+                let length = sector.len().min(other_sector.len());
+                bytes.copy_within(other_sector.start..other_sector.start + length, sector.start);
+            }
+            Self::LostEnd => bytes.truncate(sector.start),
+            Self::LostFile => drop(files.remove(path)),
+        }
+        at
+    }
+}
+
+/// Damages the state store in copies of a directory. Returns how many give the right state, and how many are
+/// refused.
+async fn open_damaged_stores(engine: StateEngine, cases: usize) -> (usize, usize) {
+    let files = data(engine).await;
+    let whole = open(write_tree(&files).path()).unwrap();
+    let mut rng = SmallRng::seed_from_u64(0xD15C);
+    let mut right = 0;
+
+    for (case, damage) in (0..cases).zip(Damage::ALL.into_iter().cycle()) {
+        let (path, _) = pick(&mut rng, &files, |path| path.starts_with("state-"));
+        let mut changed = files.clone();
+        let at = damage.apply(&mut rng, &mut changed, path);
+
+        // The next start rebuilds a store that has failed in use.
+        let dir = write_tree(&changed);
+        if let Ok(found) = open(dir.path()).or_else(|_| open(dir.path())) {
+            assert!(
+                found == whole,
+                "case {case}: {damage:?} at byte {at} of {} is unnoticed",
+                path.display()
+            );
+            right += 1;
+        }
+    }
+    (right, cases - right)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_damaged_sled_store_is_rebuilt() {
+    assert_eq!(open_damaged_stores(StateEngine::Sled, 120).await, (120, 0));
+}
+
+/// It is the only copy, because a lone master has no checkpoint and has purged its log.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_damaged_fjall_store_is_refused_unless_the_damage_is_harmless() {
+    let (right, refused) = open_damaged_stores(StateEngine::Fjall, 120).await;
+    assert!(refused >= 40, "{right} are right and {refused} refused");
 }
