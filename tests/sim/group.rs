@@ -220,12 +220,15 @@ impl Group<'_> {
         leading.map(|node| node.status()).max_by_key(|status| status.term)
     }
 
-    /// Has every running master make a snapshot.
+    /// Has a master begin a checkpoint, if it runs.
+    pub fn begin_checkpoint(&self, id: u64) {
+        // It only queues a message.
+        let _queued = self.node(id).map(|node| futures::FutureExt::now_or_never(node.snapshot()));
+    }
+
+    /// Has every running master make a checkpoint.
     pub fn snapshot(&mut self) -> Result<(), Violation> {
-        for node in self.load.borrow().running.values() {
-            // It only queues a message.
-            let _queued = futures::FutureExt::now_or_never(node.snapshot());
-        }
+        self.masters.keys().for_each(|id| self.begin_checkpoint(*id));
         self.run_for(PATIENCE)
     }
 

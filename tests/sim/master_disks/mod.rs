@@ -60,7 +60,7 @@ pub const MUST: [&str; 17] = [
 const MASTERS: [u64; 3] = [1, 2, 3];
 const ROUNDS: u32 = 10;
 /// Less than a sector, several, and more than the sync journal takes.
-const ROW_BYTES: [usize; 4] = [0, 1_500, 12_000, 18_000];
+const ROW_BYTES: [usize; 6] = [0, 0, 1_500, 1_500, 12_000, 18_000];
 /// Parts of the paths at which traps strike.
 const FILES: [&str; 7] = ["", ".wal", "JOURNAL", "/log", "/snapshots", "/state-", "PEERS"];
 /// How long a trap may wait for its call, and a master for its start.
@@ -170,6 +170,10 @@ impl Run<'_> {
     fn spring(&mut self, id: u64, trap: Trap) -> Result<bool, Violation> {
         let disk = self.storage(id).disk.clone();
         disk.set_trap(Some(trap));
+        // With large rows, few checkpoints are due by themselves.
+        if trap.files.starts_with("/s") || self.random.random() {
+            self.group.begin_checkpoint(id);
+        }
 
         let has_struck = self.group.run_until(AMBUSH, |_| !disk.has_trap())?;
         disk.set_trap(None);
@@ -362,6 +366,12 @@ impl Run<'_> {
 
     fn damage_checkpoints(&mut self) -> Result<(), Violation> {
         let id = self.unlucky;
+        // The second one lets it purge its log.
+        for _ in 0..2 {
+            self.group.begin_checkpoint(id);
+            self.must_write(5)?;
+        }
+
         self.stop(id, true)?;
         self.suffer(id, Harm::Latent);
 
