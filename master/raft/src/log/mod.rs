@@ -35,7 +35,6 @@ use std::io;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
-pub use writer::FILE_BYTES;
 use writer::{Unsynced, Writer};
 
 /// The open log. Clones are handles to the same log, and only one may change it at a time.

@@ -17,8 +17,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// A new file begins once the last one has this size.
-pub const FILE_BYTES: usize = 32 << 20;
 /// How many bytes are preallocated beyond the end of the last file.
 pub(super) const AHEAD_BYTES: u64 = 1 << 20;
 /// The preallocation is checked once for so many bytes, because each check is a system call.

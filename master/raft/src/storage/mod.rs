@@ -24,6 +24,9 @@ pub use state_store::sim::SimStore;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// A new file of the log begins once the last one has this size.
+pub(crate) const LOG_FILE_BYTES: usize = 32 << 20;
+
 /// Where a master keeps its state store.
 #[derive(Clone)]
 pub enum Storage {
@@ -45,7 +48,7 @@ impl Storage {
 
     pub(crate) fn log_file_bytes(&self) -> usize {
         match self {
-            Self::Disk => crate::log::FILE_BYTES,
+            Self::Disk => LOG_FILE_BYTES,
             #[cfg(any(test, feature = "sim"))]
             Self::Sim(store) => store.log_file_bytes(),
         }

@@ -1,9 +1,10 @@
 //! Tests of a log with a sync journal, on copies of its files as a power loss may leave them.
 
 use super::*;
+use crate::log::LogStore;
 use crate::log::tests::{append, at_level, id, indices, log_files, open};
-use crate::log::{FILE_BYTES, LogStore};
 use crate::startup::REMEDY;
+use crate::storage::LOG_FILE_BYTES;
 use crate::storage::identity::KnownLevel;
 use dfs_env::disk::RealDisk;
 use dfs_proto::FeatureLevel;
@@ -116,7 +117,7 @@ async fn old_frames_undo_no_truncation_or_purge() {
     assert_eq!(run.recovered(|_, _| {}).unwrap(), (0..18).collect::<Vec<_>>());
 
     // A small write fills the file.
-    append(&run.log, 18..19, FILE_BYTES - run.length() - 100).await;
+    append(&run.log, 18..19, LOG_FILE_BYTES - run.length() - 100).await;
     append(&run.log, 19..20, 100).await;
     run.log.purge_upto(id(19)).await.unwrap();
     let synced = run.length();

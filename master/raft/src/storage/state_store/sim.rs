@@ -6,8 +6,8 @@
 use super::sim_rows::{Left, SimKv};
 use super::sled_trust::{self, RebuildReason};
 use super::{applied_in, redo_journal};
-use crate::log::FILE_BYTES;
 use crate::state::{self, Kv, WriteSet};
+use crate::storage::LOG_FILE_BYTES;
 use dfs_env::Disk;
 use dfs_env::defect::{self, Defect};
 use parking_lot::Mutex;
@@ -73,7 +73,7 @@ impl SimStore {
     }
 
     pub(crate) fn log_file_bytes(&self) -> usize {
-        self.traits.lock().log_file_bytes.unwrap_or(FILE_BYTES)
+        self.traits.lock().log_file_bytes.unwrap_or(LOG_FILE_BYTES)
     }
 
     /// Loses the rows that were not flushed, as the end of the process may.
