@@ -14,8 +14,12 @@ STREAM = 48 * MIB
 
 @pytest.fixture
 def slow_network(sandbox):
-    """Returns a function that slows the sandbox's network, so that a writer has a backlog."""
-    return lambda: run("tc", "qdisc", "add", "dev", "lo", "root", "tbf", "rate", "48mibps", "burst", "1m", "latency", "100ms")
+    """Returns a function that slows the sandbox's network, so that a writer has a backlog, also on a busy machine."""
+
+    def limit(replicas):
+        run("tc", "qdisc", "add", "dev", "lo", "root", "tbf", "rate", f"{16 * replicas}mibps", "burst", "1m", "latency", "100ms")
+
+    return limit
 
 
 def write_stream(path):
@@ -34,7 +38,7 @@ def test_one_stream_writes_to_all_daemons_and_reads_from_most(sandbox, slow_netw
     cluster = Cluster(sandbox, 1, 12).up()
     writer = cluster.mount("writer")
     reader = cluster.mount("reader", settings={"local_reads": False})
-    slow_network()
+    slow_network(replicas=3)
 
     data = write_stream(writer / "stream")
     assert all(stored_in(cluster.data(name)) for name in cluster.chunkds)
@@ -48,7 +52,7 @@ def test_one_stream_writes_to_all_disks_of_a_daemon(sandbox, slow_network):
     disks = [cluster.data(f"disk-{number}") for number in range(4)]
     cluster.configure("chunkd-1", {"data": disks})
     mount = cluster.up().mount()
-    slow_network()
+    slow_network(replicas=1)
 
     write_stream(mount / "stream")
     assert all(map(stored_in, disks))
